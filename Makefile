@@ -4,6 +4,8 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
+# Not SECONDS, which bash reserves for its own timer.
+FUZZ_SECONDS ?= 300
 # Link-time optimization of the engine. Tests and lint use `off`, which cuts build time by a quarter. Other targets then
 # rebuild with `thin`.
 LTO ?= $(if $(filter lint,$(MAKECMDGOALS)),off,thin)
@@ -11,7 +13,7 @@ BIN := $(VENV)/bin
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE up cluster wheel build test oracle faults lint tools bench lock clean help check-prerequisites check-test-prerequisites
+.PHONY: FORCE up cluster wheel build test oracle faults fuzz lint tools bench lock clean help check-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -76,17 +78,25 @@ test: check-test-prerequisites ## Build, then run all checks and tests
 	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
 	.ci/stages
 
-oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server, and compare JetStream with it on generated sequences
+oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server, and compare generated JetStream sequences and topologies with it
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
 
 faults: check-test-prerequisites build tools wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes minutes; CYCLES=20 runs longer
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or schedule"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or schedule or test_repair"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/topology -k "lab- or test_lab"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes"
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
+
+fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node and the engine. FUZZ_SECONDS=300 is the time per target
+	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS)
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.fuzz.live --seconds $(FUZZ_SECONDS)
+	engine/fuzz/run $(FUZZ_SECONDS)
 
 lint: check-test-prerequisites build ## Check formatting, lints, import contracts and repository rules
 	.ci/stages lint clippy

@@ -16,6 +16,8 @@ from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
+pytest_plugins = ["tests.kit.internal_errors"]
+
 Dial = Callable[..., Any]
 StartServer = Callable[..., Server]
 

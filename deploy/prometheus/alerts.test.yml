@@ -56,6 +56,16 @@ tests:
             exp_annotations: {summary: "The router process of n1:8222 restarted; see the log."}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_internal_errors_total{instance="n1:8222", role="router"}', values: 0x40 1x20}
+    alert_rule_test:
+      - {alertname: NatsfleetInternalError, eval_time: 19m}
+      - alertname: NatsfleetInternalError
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222", role: "router"}
+            exp_annotations: {summary: "The router process of n1:8222 had an internal error; the log has the traceback."}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_jetstream_meta_quorum{instance="n1:8222"}', values: 1x20 0x40}
     alert_rule_test:
       - {alertname: NatsfleetMetaQuorumLost, eval_time: 19m}
@@ -117,6 +127,36 @@ tests:
             exp_annotations: {summary: "n1:8222 recovered a group after a lost quorum; its newest messages may be lost."}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_jetstream_lost_messages_total{instance="n1:8222"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetMessagesLost, eval_time: 19m}
+      - alertname: NatsfleetMessagesLost
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 has a stream that lost messages to damaged files; see lost in its stream info."}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_jetstream_damaged_replicas{instance="n1:8222"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetReplicaDamaged, eval_time: 19m}
+      - alertname: NatsfleetReplicaDamaged
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 has messages that it can neither read nor repair; check its disk and its peers."}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_jetstream_repaired_messages_total{instance="n1:8222"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetMessagesRepaired, eval_time: 19m}
+      - alertname: NatsfleetMessagesRepaired
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 repaired damaged messages; check its disk."}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_jetstream_quarantined_replicas{instance="n1:8222"}', values: 0x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetReplicaQuarantined, eval_time: 19m}
@@ -134,7 +174,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "The disk of n1:8222 is full or writes are failing."}
+            exp_annotations: {summary: "The disk of n1:8222 is full, failing, slow or hung."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_disk_free_bytes{instance="n1:8222"}', values: 50x20 9x40}

@@ -33,6 +33,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} restarted; see the log."
+      - alert: NatsfleetInternalError
+        expr: increase(natsfleet_internal_errors_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.role }} process of {{ $labels.instance }} had an internal error; the log has the traceback."
       - alert: NatsfleetMetaQuorumLost
         expr: natsfleet_jetstream_meta_quorum == 0
         for: 30s
@@ -68,6 +73,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} recovered a group after a lost quorum; its newest messages may be lost."
+      - alert: NatsfleetMessagesLost
+        expr: increase(natsfleet_jetstream_lost_messages_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a stream that lost messages to damaged files; see lost in its stream info."
+      - alert: NatsfleetReplicaDamaged
+        expr: natsfleet_jetstream_damaged_replicas > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has messages that it can neither read nor repair; check its disk and its peers."
+      - alert: NatsfleetMessagesRepaired
+        expr: increase(natsfleet_jetstream_repaired_messages_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} repaired damaged messages; check its disk."
       - alert: NatsfleetReplicaQuarantined
         expr: natsfleet_jetstream_quarantined_replicas > 0
         labels: {severity: warning}
@@ -78,7 +99,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full or writes are failing."
+          summary: "The disk of {{ $labels.instance }} is full, failing, slow or hung."
       - alert: NatsfleetDiskLow
         expr: natsfleet_jetstream_disk_free_bytes / natsfleet_jetstream_disk_bytes < 0.1
         for: 5m

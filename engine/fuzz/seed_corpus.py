@@ -1,4 +1,4 @@
-"""Generate the seed corpus for the fuzz targets from the transcripts in `spec/wire`.
+"""Generate the seed corpus for the fuzz targets from the transcripts in `spec/wire` and the `*_seeds` modules.
 
 Run `python -m engine.fuzz.seed_corpus` from the repository root.
 
@@ -9,7 +9,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from engine.fuzz.backup_seeds import backup_seeds
+from engine.fuzz.link_seeds import link_seeds
 from engine.fuzz.mqtt_seeds import mqtt_seeds
+from engine.fuzz.raft_seeds import raft_seeds
 from tests.golden.transcript import Transcript, decode_bytes, parse_transcript, transcript_paths
 from tests.kit.s2 import encode_uncompressed
 
@@ -67,6 +70,11 @@ def main() -> None:
         (CORPUS / "mqtt_feed" / seed.name).write_bytes(seed.program)
     for path in captures:
         (CORPUS / "s2_reader" / path.stem).write_bytes(b"\xff\x40" + path.read_bytes())
+    generated = {"backup_archive": backup_seeds(), "link_feed": link_seeds(), "raft_packets": raft_seeds()}
+    for target, seeds in generated.items():
+        (CORPUS / target).mkdir(exist_ok=True)
+        for name, data in seeds.items():
+            (CORPUS / target / name).write_bytes(data)
 
 
 if __name__ == "__main__":

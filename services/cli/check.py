@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from importlib import import_module
 from itertools import combinations
 from typing import Final
@@ -28,6 +29,25 @@ def check_startup(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
     if any(role.name == ROUTER_ROLE for role in plan.roles):
         _check_router(options, plan)
     _check_http_tls(options)
+
+
+def check_startup_in_child(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
+    """Like `check_startup`, for a process that forks roles later and therefore must not load the engine."""
+    read_end, write_end = os.pipe()
+    if (pid := os.fork()) == 0:
+        try:
+            check_startup(options, roles=roles)
+        except ValidationError as error:
+            with open(write_end, "w", encoding="utf-8", errors="backslashreplace") as pipe:
+                pipe.write(str(error))
+        finally:
+            os._exit(0)  # Any other failure shows when the role starts.
+    os.close(write_end)
+    with open(read_end, encoding="utf-8") as pipe:
+        message = pipe.read()
+    os.waitpid(pid, 0)
+    if message:
+        raise ValidationError(message)
 
 
 def _check_http_tls(options: Options) -> None:

@@ -65,6 +65,12 @@ class Invocation(Struct, frozen=True, kw_only=True):
 
         return tuple(role for role in ROLES if not self.only_role or role.name == self.only_role)
 
+    def check_options(self, options: Options) -> None:
+        """Raise ValidationError if this command would not start with the loaded options."""
+        from services.cli.check import check_startup_in_child
+
+        check_startup_in_child(self.adjust(options), roles=self.select_roles())
+
 
 def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
     """Execute a nats-server command line and return the exit code."""
@@ -128,14 +134,19 @@ def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
     except ConfigError as error:
         return build_error_exit(str(error))
     verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
-    return PrintAndExit(stderr="".join(f"{line}\n" for line in (*loaded.warnings, verdict)))
+    lines = (*loaded.warnings, *loaded.options.file_warnings, verdict)
+    return PrintAndExit(stderr="".join(f"{line}\n" for line in lines))
 
 
 def _load(flags: FlagOverrides, invocation: Invocation) -> LoadedConfig:
     from services.shared.config.load import load_options
 
     return load_options(
-        flags=flags, environ=invocation.environ, read_file=read_file, read_stored_jwts=read_stored_accounts
+        flags=flags,
+        environ=invocation.environ,
+        read_file=read_file,
+        read_stored_jwts=read_stored_accounts,
+        check=invocation.check_options,
     )
 
 
@@ -148,7 +159,7 @@ def _run(flags: FlagOverrides, invocation: Invocation) -> int:
         return _print_output(build_error_exit(str(error)))
     for warning in loaded.warnings:
         print(warning, file=sys.stderr)
-    _run_node(options, make_config_reloader(flags, invocation), invocation)
+    _run_node(options, make_config_reloader(flags, invocation, fallbacks=loaded.fallbacks), invocation)
 
 
 def _validate_start(options: Options) -> None:
@@ -166,10 +177,13 @@ def _validate_start(options: Options) -> None:
     validate_options(options)
 
 
-def make_config_reloader(flags: FlagOverrides, invocation: Invocation) -> ReloadFunction:
-    """Return the function that reloads the configuration of a node started with these flags."""
+def make_config_reloader(
+    flags: FlagOverrides, invocation: Invocation, *, fallbacks: frozenset[str] = frozenset()
+) -> ReloadFunction:
+    """Return the function that reloads the configuration of a node started with these flags and fallbacks."""
 
     def reload_config(previous: Options) -> ReloadResult:
+        nonlocal fallbacks
         from services.shared.config.load import reload_options
         from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
@@ -182,6 +196,8 @@ def make_config_reloader(flags: FlagOverrides, invocation: Invocation) -> Reload
                 read_stored_jwts=partial(
                     read_stored_accounts, previous=previous, is_relayed=invocation.only_role not in ("", "resolver")
                 ),
+                check=invocation.check_options,
+                allowed_fallbacks=fallbacks,
             )
             options = invocation.adjust(loaded.options)
             validate_options(options)
@@ -190,8 +206,11 @@ def make_config_reloader(flags: FlagOverrides, invocation: Invocation) -> Reload
         outcome = diff_options(old=previous, new=options)
         if isinstance(outcome, ReloadRejected):
             raise ReloadError(outcome.reason)
-        warnings = [text for text in options.ignored_options if text not in previous.ignored_options]
-        return ReloadResult(options=outcome.options, lines=(*warnings, *outcome.lines))
+        fallbacks = loaded.fallbacks
+        already_logged = set(previous.ignored_options)
+        ignored = [text for text in options.ignored_options if text not in already_logged]
+        warnings = (*loaded.warnings, *options.file_warnings, *ignored)
+        return ReloadResult(options=outcome.options, lines=outcome.lines, warnings=warnings)
 
     return reload_config
 

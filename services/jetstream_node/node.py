@@ -17,6 +17,7 @@ from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
 from services.jetstream_node.transport.tags import (
     ANNOUNCEMENT_TAG,
     BACKUP_TAG,
@@ -40,6 +41,8 @@ TRANSFER_TIMEOUT_S: Final = 1.0
 """Time allowed for leadership transfers on shutdown."""
 DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish or be handed off."""
+REMOVAL_TIMEOUT_S: Final = 10.0
+"""Time that startup waits for the streams that are not this node's to be removed or quarantined."""
 
 
 class JetStreamNode:
@@ -54,6 +57,8 @@ class JetStreamNode:
         self._leader_tasks = MetaLeaderTasks(
             api.assigner, core.meta.machine, core.store, core.publisher, core.info_builder.context
         )
+        resources = core.resources
+        self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
             PARKED_TAG: api.server.on_parked,
@@ -67,11 +72,15 @@ class JetStreamNode:
 
     def load(self) -> None:
         """Load the meta checkpoint. Raise OSError, ValueError or CorruptFileError if it is unusable."""
-        resources, clustered = self._core.resources, not self._core.settings.standalone
+        resources, file = self._core.resources, self._core.resources.node_file
+        has_peers = not self._core.settings.standalone and not file.is_alone
         self._apply_limits()
         # A node that lost its WAL discards its checkpoint and recovers the meta state from peers.
-        discard = clustered and not resources.worker.has_meta_group
-        self._core.meta.load(discard=discard, clustered=clustered, warn=resources.log.error)
+        discard = has_peers and not resources.worker.has_meta_group
+        self._core.meta.load(
+            discard=discard, has_peers=has_peers, is_required=file.is_complete, warn=resources.log.error
+        )
+        self._upkeep.check()
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the node's tasks and begin to form or join the meta group."""
@@ -107,6 +116,12 @@ class JetStreamNode:
             nursery.start_soon(core.usage.run, name="usage")
         nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
+        nursery.start_soon(self._keep_files, name="files")
+
+    async def _keep_files(self) -> None:
+        while True:
+            await trio.sleep(UPKEEP_INTERVAL_S)
+            self._upkeep.tick(trio.current_time())
 
     async def catch_up(self) -> None:
         """Wait for a meta leader and apply all entries that it has committed."""
@@ -126,8 +141,18 @@ class JetStreamNode:
 
     async def open_streams(self, nursery: trio.Nursery) -> None:
         """Start the reconciler after `catch_up`, and wait for the streams that only this node hosts."""
-        await nursery.start(self._core.reconciler.run, self._coordinator, self._core.resources.worker.groups)
-        await self._core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+        core = self._core
+        groups, file = core.resources.worker.groups, core.resources.node_file
+        await nursery.start(core.reconciler.run, self._coordinator, groups, file.is_unverified)
+        if core.settings.standalone or file.is_alone or file.is_unverified:
+            # A new stream may get the number of one that the meta group has forgotten.
+            with trio.move_on_after(REMOVAL_TIMEOUT_S):
+                await core.reconciler.wait_removed(groups)
+                if file.is_unverified:
+                    file.is_unverified = False
+                    with suppress(OSError):  # it stays set for the next start
+                        file.save(file.vote)
+        await core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
         self._check_format(nursery)
 
     def _check_format(self, nursery: trio.Nursery) -> None:
@@ -188,6 +213,7 @@ class JetStreamNode:
         await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
         if not self._core.settings.standalone:
             self._core.nodes.announce_shutdown()
+        self._upkeep.check()
         self._core.meta.checkpoint()
 
     # `MetaGroupListener` implementation.

@@ -19,7 +19,7 @@ from services.jetstream_node.storage.directory import (
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.key_files import read_keys
 from services.jetstream_node.storage.meta_store import read_meta_state
-from services.jetstream_node.storage.node_file import NodeFile
+from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
 from services.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.config.options.node import Options
@@ -83,6 +83,7 @@ def open_resources(
         "routes": True,
         "gateways": False,
         "siblings": False,
+        "resolves_accounts": False,
     }
     engine = ForwardingEngine(limits, seed=seed, io_threads=0)
     register_accounts(engine, options, numbers)
@@ -91,6 +92,8 @@ def open_resources(
     with suppress(CorruptFileError, DecryptionError):  # handled in `MetaStore.load`
         read_meta_state(directory, keys)
     node_file = NodeFile(directory, name=name, clustered=clustered, keys=keys, warn=log.error)
+    if node_file.is_complete and not os.path.exists(manifest := os.path.join(directory, MANIFEST)):
+        log.error(f"JetStream: {manifest} is missing and is written again; other lost files may go unnoticed")
     if not clustered:
         node_file.make_standalone(new_meta_id(random_bytes))
     worker = StreamWorker(

@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.api.subscriptions import ApiSubscriptions
+from services.jetstream_node.cluster.account_loading import AccountLoading
 from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.replicas.leader_migration import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
@@ -16,7 +17,7 @@ from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.streams.accounts import ClusterTrafficWarning, apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, REQUEST_TAG
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG, REQUEST_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
@@ -48,9 +49,10 @@ from services.shared.process.control import (
     StreamsReady,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import Identity, RolePlan
+from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
 from services.shared.system.server_info import server_info
-from services.shared.wire.internal_subjects import META_GROUP
+from services.shared.telemetry.boundary import report_internal_error
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, META_GROUP
 
 EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
@@ -75,12 +77,21 @@ class JetStreamService:
         self._exit = RoleExit(self._scope, channel, log)
         self._router = router = RouterLink(plan, resources.engine, log)
         self._core = core = build_core(resources, options, plan.identity, accounts)
+        log.on_internal_error = self._count_internal_error
         self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
         self._monitoring = build_monitoring(core, router, server_info(options, plan.identity))
         listen = partial(api.server.listen, resources.worker)
         self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
+        self._loading = AccountLoading(
+            core.registry,
+            core.leaders,
+            core.publisher,
+            resources.worker,
+            domain=core.settings.domain,
+            look_up=self._look_up,
+        )
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -96,7 +107,9 @@ class JetStreamService:
         with self._scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_events, nursery, name="events")
+                nursery.start_soon(self._core.disk_stalls.run)
                 self._start_clustering(nursery)
+                self._start_loading_accounts(nursery)
                 await self._node.start(nursery)
                 await nursery.start(self._monitoring.run)
                 nursery.start_soon(self._router.run, self._on_connected, name="router")
@@ -109,6 +122,10 @@ class JetStreamService:
         self._core.resources.worker.stop()
         self._core.resources.engine.stop()
         return self._exit.code
+
+    def _count_internal_error(self) -> None:
+        if (system := self._core.publisher.system) is not None:
+            self._core.resources.engine.publish([(system, INTERNAL_ERRORS.encode(), b"", 0, JETSTREAM_ROLE.encode())])
 
     # Startup.
 
@@ -126,6 +143,20 @@ class JetStreamService:
             )
             # Interest and requests cross a gateway on different connections, so a request could overtake its inbox.
             core.requester.open_inbox(system, subjects.inbox_prefix(core.leaders.local_id))
+
+    def _start_loading_accounts(self, nursery: trio.Nursery) -> None:
+        operators, system = self._plan.options.operators, self._core.publisher.system
+        if operators.enabled and system is not None:
+            self._core.store.subscribe([(system, LOAD_ACCOUNT, "", LOAD_ACCOUNT_TAG)])
+            nursery.start_soon(self._loading.remove_markers)
+        if operators.has_dynamic_resolver and not operators.is_full:
+            nursery.start_soon(self._loading.load_stream_owners, self._core.meta.machine)
+
+    def _look_up(self, account: str) -> None:
+        if self._resolver is not None:
+            self._resolver.look_up(account)
+        elif self._channel is not None:
+            self._channel.send(LookupAccount(account=account))
 
     async def _start_up(self, nursery: trio.Nursery) -> None:
         """Open this node's streams, then report readiness. In a cluster, the wait for peers is bounded."""
@@ -172,6 +203,7 @@ class JetStreamService:
                     self._reload(command.options)
                 else:
                     self._change_accounts(command.options, command.changes.accounts)
+                self._loading.on_accounts_changed()
                 channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
                 if self._resolver is not None:
@@ -235,8 +267,13 @@ class JetStreamService:
     def _handle_event(self, event: Event, nursery: trio.Nursery) -> None:
         match event:
             case Delivery(tag=tag):
-                if self._resolver is None or not self._resolver.handle_event(event):
-                    (self._node if tag >= REQUEST_TAG else self._monitoring).on_message(event)
+                try:
+                    if tag == LOAD_ACCOUNT_TAG:
+                        self._loading.on_request(event)
+                    elif self._resolver is None or not self._resolver.handle_event(event):
+                        (self._node if tag >= REQUEST_TAG else self._monitoring).on_message(event)
+                except Exception as error:
+                    report_internal_error(self._core.resources.log, "a JetStream subscription", error)
             case InterestChanged(watch, interested):
                 self._core.interest.on_interest(watch, interested)
             case PeerInfoReceived(json=text):

@@ -37,6 +37,7 @@ from services.jetstream_node.monitoring.health import HealthMonitor
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.monitoring.pages import MonitoringPages
 from services.jetstream_node.monitoring.system_endpoints import SystemEndpoints
+from services.jetstream_node.replicas.disk_stalls import DiskStallWatch
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.stream_info import InfoBuilder
@@ -85,6 +86,7 @@ class Core(Struct, frozen=True, kw_only=True):
     rpc_server: RpcServer
     rpc: PeerRpc
     incidents: IncidentReporter
+    disk_stalls: DiskStallWatch
     reads: EngineReads
     parking: RequestParking
     usage: UsageExchange
@@ -142,15 +144,16 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         reconciler.on_assignment_change(change)
         meta_group.announce_first_stream()
 
-    def is_idle() -> bool:
-        return reconciler.is_idle()
+    def can_checkpoint() -> bool:
+        # The checkpoint is written on this thread, which must keep responding while the disk does not.
+        return reconciler.is_idle() and not nodes.local.is_stalled
 
     directory, keys = resources.directory, resources.keys
     rotation = KeyRotation(
         store, directory, keys, master_key=settings.options.encryption_key, random_bytes=resources.random_bytes, log=log
     )
     meta = MetaStore(
-        store, directory, keys=keys, on_change=on_change, can_checkpoint=is_idle, on_format=rotation.on_format
+        store, directory, keys=keys, on_change=on_change, can_checkpoint=can_checkpoint, on_format=rotation.on_format
     )
     usage = UsageExchange(
         store, meta.machine, registry, publisher, node_id=file.node_id, account_id_of=resources.numbers.number
@@ -199,7 +202,9 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         name=settings.name,
         context=None if settings.standalone else context,
     )
-    rpc_server = RpcServer(RpcHandlers(registry, store, meta, info_builder), leaders, meta, reconciler, publisher, file)
+    rpc_server = RpcServer(
+        RpcHandlers(registry, store, meta, info_builder), leaders, meta, reconciler, publisher, file, resources.log
+    )
     return Core(
         resources=resources,
         settings=settings,
@@ -222,6 +227,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         reads=reads,
         parking=parking,
         incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
+        disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, log),
         usage=usage,
     )
 
@@ -238,6 +244,7 @@ def build_api(core: Core) -> Api:
         store,
         publisher=publisher,
         interest=core.interest,
+        log=core.resources.log,
         incarnation=store.incarnation,
         # Plaintext must not be written to the directory of an encrypted store.
         spool_directory=None if settings.options.encryption_key else settings.directory,
@@ -281,5 +288,6 @@ def build_monitoring(core: Core, router: RouterLink, info: ServerInfo) -> System
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
         GroupReporter(core.store, machine, core.nodes, leaders, health),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
+        log=core.resources.log,
         collect_counts=core.reads.collect_counts,
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.meta_group import MetaGroup
 from services.jetstream_node.meta.entries import MetaEntry
@@ -78,11 +80,14 @@ class WorkerEvents:
         """React to a replica incident, or report it to the operator."""
         match incident.what:
             case "checkpoint_wanted":
-                self._meta.checkpoint()
+                self._meta.start_checkpoint()
             case "reencrypted":
-                self._rotation.retire_earlier_keys()
+                self._rotation.retire_earlier_keys(self._meta.reencrypt)
             case "readable" | "unreadable":
                 self._reconciler.on_readable_change(group, incident.what == "readable")
+            case "recovered" if group == META and incident.index:
+                self._meta.on_entries_lost(first=incident.index, last=incident.last)
+                self._incidents.report(group, replace(incident, last=incident.index - 1))
             case "diverged":
                 self._meta_group.on_diverged()
             case "unknown_format":

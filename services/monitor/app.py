@@ -27,6 +27,7 @@ from services.shared.process.node_usage import node_usage
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch
 from services.shared.role_link.dialer import LinkDialer
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Level, Logger
 
 NICENESS: Final = 5
@@ -41,7 +42,7 @@ def run(plan: RolePlan) -> int:
     schedule_batch()
     router = RouterConnection(LinkDialer(plan, log))
     try:
-        apps = _build_apps(plan, router)
+        apps = _build_apps(plan, router, log)
         https = plan.options.tls if plan.options.https_port else None
         tls_context = build_tls_context(https) if https is not None else None
     except (OSError, ValueError) as error:
@@ -51,6 +52,8 @@ def run(plan: RolePlan) -> int:
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     loop.run_until_complete(_serve(plan, channel, log, apps, tls_context, router))
+    if channel is not None:
+        channel.finish()
     return 0
 
 
@@ -62,24 +65,27 @@ def _report_start_failure(channel: ControlChannel | None, log: Logger, text: str
     return 1
 
 
-def _build_apps(plan: RolePlan, router: RouterConnection) -> dict[str, uvicorn.Config]:
+def _build_apps(plan: RolePlan, router: RouterConnection, log: Logger) -> dict[str, uvicorn.Config]:
     """Return the web applications, keyed by listener name."""
-    apps = {}
+    apps, report = {}, partial(report_internal_error, log, "a monitoring request")
     if MONITORING_LISTENER in plan.sockets:
-        apps[MONITORING_LISTENER] = build_uvicorn_config(_build_site(plan, router.servers).build_app())
+        apps[MONITORING_LISTENER] = build_uvicorn_config(
+            _build_site(plan, router.servers, log).build_app(), on_internal_error=report
+        )
     if PROFILE_LISTENER in plan.sockets:
         # Imported lazily: only needed with a profiling port.
         from services.monitor.web.pprof import PprofSite
 
         apps[PROFILE_LISTENER] = build_uvicorn_config(
-            PprofSite(router.link, server_id=lambda: router.servers.local.id).build_app()
+            PprofSite(router.link, server_id=lambda: router.servers.local.id).build_app(), on_internal_error=report
         )
     return apps
 
 
-def _build_site(plan: RolePlan, servers: ServerQueryClient) -> Site:
+def _build_site(plan: RolePlan, servers: ServerQueryClient, log: Logger) -> Site:
     site = Site(servers, configured_base_path=plan.options.http_base_path)
     metrics = MetricsEndpoint(servers, requests=site.requests, processes=partial(node_usage, plan.node_pid))
+    log.on_internal_error = metrics.count_internal_error
     site.add_route("/metrics", metrics.serve)
     dashboard, explain = Dashboard(servers), ExplainEndpoints(servers)
     site.add_route("/ui", dashboard.serve_page)

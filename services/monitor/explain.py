@@ -9,11 +9,15 @@ from msgspec.structs import replace
 from starlette.requests import Request
 
 from services.monitor.system.client import NoSuchServerError, ServerQueryClient
+from services.monitor.system.shapes import list_of, record, text
 from services.monitor.web.responses import HttpResponse, render_reply
 from services.shared.wire.json_text import encode_json
 
 PERMISSION_PARAMS: Final = ("user", "subject", "op", "queue")
 DELIVERY_PARAMS: Final = ("account", "subject")
+
+_RECEIVER: Final = record({"account": text}, server_id=text)
+_DELIVERY: Final = record({"cases": list_of(record({"receivers": list_of(_RECEIVER)}, subject=text))})
 
 
 class ExplainEndpoints:
@@ -31,11 +35,11 @@ class ExplainEndpoints:
 
         Each next-hop server is queried for its receivers, which are listed under `there`.
         """
-        reply = (await self._servers.query("WHYDELIVERY", _parse_options(request, DELIVERY_PARAMS)))[0]
+        reply = (await self._servers.query("WHYDELIVERY", _parse_options(request, DELIVERY_PARAMS), shape=_DELIVERY))[0]
         data = reply.data
         if data:
             hops = [
-                (receiver, case["subject"])
+                (receiver, case.get("subject", ""))
                 for case in data["cases"]
                 for receiver in case["receivers"]
                 if receiver.get("server_id")
@@ -51,7 +55,7 @@ class ExplainEndpoints:
     async def _query_remote_receivers(self, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
         options = {"account": receiver["account"], "subject": subject, "arrived": True}
         try:
-            [reply] = await self._servers.query("WHYDELIVERY", options, server=receiver["server_id"])
+            [reply] = await self._servers.query("WHYDELIVERY", options, server=receiver["server_id"], shape=_DELIVERY)
         except NoSuchServerError:
             return {"unknown": "the server is not reachable from this monitoring port"}
         data = reply.data

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 import trio
 
 from services.shared.config.jwt.account_changes import AccountChanges
-from services.shared.config.jwt.active_accounts import summarize_account, take_parsed
+from services.shared.config.jwt.active_accounts import accounts_named_by_links, summarize_account, take_parsed
 from services.shared.config.options.node import Options
 from services.shared.process.control import ApplyJwts, ReloadOutcome
 
@@ -48,16 +48,15 @@ class AccountActivator:
     @property
     def missing(self) -> Set[str]:
         """Accounts to activate as soon as their JWT is known: the system account, exporters that active accounts
-        import from, and accounts of leafnode remotes.
+        import from, and accounts of leafnode remotes and dedicated routes.
         """
         return self._missing
 
     def reload(self, options: Options, changes: AccountChanges | None = None) -> None:
         """Update the account sets from the active options. `changes` is set if nothing else differs."""
         if changes is None:
-            remotes = () if options.leafnodes is None else options.leafnodes.remotes
             self._tokens: dict[str, str] = {}
-            self._needed = Counter(remote.account for remote in remotes)
+            self._needed = Counter(accounts_named_by_links(options))
             """The number of reasons to load each account."""
             self._needed.update(filter(None, [options.system_account]))
             self._missing = set(self._needed)

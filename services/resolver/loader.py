@@ -12,6 +12,7 @@ from services.resolver.claims_handler import ClaimsHandler
 from services.resolver.lookups import FetchError
 from services.resolver.store import ClaimsStore
 from services.shared.config.jwt.active_accounts import summarize_account
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 
 DEPENDENCIES_MAX: Final = 1000
@@ -72,6 +73,8 @@ class AccountLoader:
             stored, is_full = self._store.tokens, self._store.is_full
             jwts = {name: stored.get(name, "" if is_full else token) for name, token in jwts.items()}
             await self._activate(jwts)
+        except Exception as failure:
+            report_internal_error(self._log, "an account lookup", failure)
         finally:
             self._release(seen)
 

@@ -6,6 +6,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from services.shared.wire.message_line import parse_message_line, split_line
+
 _LINE_BYTES_MAX: Final = 64 * 1024
 _CRLF: Final = b"\r\n"
 
@@ -34,23 +36,22 @@ class MessageParser:
         messages: list[Message] = []
         offset = 0
         while (end := self._buffer.find(_CRLF, offset)) >= 0:
-            operation, *args = bytes(self._buffer[offset:end]).split()
+            operation, *args = split_line(bytes(self._buffer[offset:end]))
             next_offset = end + len(_CRLF)
             if operation in (b"MSG", b"HMSG"):
-                size, header_bytes = int(args[-1]), int(args[-2]) if operation == b"HMSG" else 0
-                if len(self._buffer) < next_offset + size + len(_CRLF):
+                line = parse_message_line(operation, args)
+                if len(self._buffer) < next_offset + line.total_bytes + len(_CRLF):
                     break
-                message = bytes(self._buffer[next_offset : next_offset + size])
-                args = args[: -2 if operation == b"HMSG" else -1]
+                message = bytes(self._buffer[next_offset : next_offset + line.total_bytes])
                 messages.append(
                     Message(
-                        subject=args[0].decode(errors="replace"),
-                        reply=args[2].decode(errors="replace") if len(args) > 2 else "",
-                        headers=message[:header_bytes],
-                        body=message[header_bytes:],
+                        subject=line.subject.decode(errors="replace"),
+                        reply=line.reply.decode(errors="replace"),
+                        headers=message[: line.header_bytes],
+                        body=message[line.header_bytes :],
                     )
                 )
-                next_offset += size + len(_CRLF)
+                next_offset += line.total_bytes + len(_CRLF)
             elif operation == b"PONG":
                 self.pongs += 1
             offset = next_offset

@@ -18,6 +18,7 @@ from services.resolver.parser import Message
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.wire import internal_subjects as subjects
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 ACK_TIMEOUT_S: Final = 5.0
 
@@ -67,8 +68,15 @@ class Relay:
             if message.subject == subjects.ACCOUNT_LOOKUP:
                 self._on_lookup(message.body.decode(errors="replace"))
             elif message.subject == subjects.ACCOUNTS_SYNC:
-                self._on_sync(msgspec.json.decode(message.body, type=list[str]))
+                self._synchronize(message.body)
             elif message.subject == self._ack_subject:
                 # "No responders" counts as success: that role synchronizes when it starts.
                 self._error = message.body.decode(errors="replace")
                 self._acked.set()
+
+    def _synchronize(self, request: bytes) -> None:
+        try:
+            accounts = decode_json(request, list[str])
+        except InvalidJsonError:
+            return  # malformed request
+        self._on_sync(accounts)

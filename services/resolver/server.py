@@ -18,6 +18,7 @@ from services.resolver.parser import Message
 from services.resolver.peer_lookups import PeerLookups
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore
+from services.shared.config.jwt.active_accounts import accounts_named_by_links
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
 from services.shared.files.jwt_store import decode_jwt
@@ -37,10 +38,13 @@ from services.shared.process.control import (
     StreamsReady,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RolePlan
+from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import server_info
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS
+from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.resolver.account_server.listener import AccountServer
@@ -76,6 +80,7 @@ class Resolver:
         subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
         self._dialer = LinkDialer(plan, log)
         self._link = RouterLink(self._dialer, subjects, on_connect=self._refresh_identity)
+        log.on_internal_error = lambda: self._link.publish(INTERNAL_ERRORS, RESOLVER_ROLE.encode())
         self._relay = self._make_relay() if plan.is_separate else None
         self._peer_lookups = PeerLookups(
             self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
@@ -111,7 +116,7 @@ class Resolver:
 
         accounts = AccountService(self._store, self._loader, self._link, handler=lambda: self._handler)
         operator_jwt = next(iter(self._options.operators.jwts), "")
-        return AccountServer(accounts, options, fd=self._account_server_fd, operator_jwt=operator_jwt)
+        return AccountServer(accounts, options, fd=self._account_server_fd, operator_jwt=operator_jwt, log=self._log)
 
     def _make_handler(self, options: Options) -> ClaimsHandler:
         directory = options.operators.directory or ResolverDirectory(path="")
@@ -170,14 +175,14 @@ class Resolver:
             await self._fetch_required(is_bootstrapping=is_bootstrapping)
 
     async def _fetch_required(self, *, is_bootstrapping: bool) -> None:
-        """Keep fetching the system account and the accounts of leafnode remotes while they are missing.
+        """Keep fetching the system account and the accounts of leafnode remotes and dedicated routes while they are missing.
 
         No CONNECT triggers a lookup of these.
         """
         while True:
             await trio.sleep(REQUIRED_INTERVAL_S)
-            system, leafnodes = self._handler.system_account, self._options.leafnodes
-            required = {system, *(remote.account for remote in (() if leafnodes is None else leafnodes.remotes))}
+            system = self._handler.system_account
+            required = {system, *accounts_named_by_links(self._options)}
             missing = [
                 name for name in required if name in self._activator.missing and is_public(name, KeyKind.ACCOUNT)
             ]
@@ -248,6 +253,8 @@ class Resolver:
     # Account lookup.
 
     async def _find(self, account: str) -> str:
+        if not is_public(account, KeyKind.ACCOUNT):  # it becomes part of a subject or a URL
+            raise FetchError(f"not an account key: {quote(account)}")
         lookups: Lookups = self._url_lookups or self._peer_lookups
         return await lookups.find(account, timeout_s=self._timeout_s)
 
@@ -269,17 +276,22 @@ class Resolver:
 
     async def _on_messages(self, messages: Sequence[Message]) -> None:
         """Handle a batch of requests, activating all changes together before responding."""
-        outcomes = [
-            (message.reply, outcome) for message in messages if (outcome := self._dispatch(message)) is not None
-        ]
+        outcomes = [(message.reply, outcome) for message in messages if (outcome := self._handle(message)) is not None]
         changes: dict[str, str] = {}
         for _, outcome in outcomes:
             changes |= outcome.changes
-        error = await self._loader.apply(changes)
+        error = DESCRIPTION
+        with Boundary(self._log, "an account update"):
+            error = await self._loader.apply(changes)
         for reply, outcome in outcomes:
             if reply:
                 response = ClaimsResult(account=outcome.account, error=error) if error and outcome.changes else outcome
                 self._link.publish(reply, self._handler.encode_response(response))
+
+    def _handle(self, message: Message) -> ClaimsResult | None:
+        with Boundary(self._log, "a resolver request"):
+            return self._dispatch(message)
+        return ClaimsResult(error=DESCRIPTION)
 
     def _dispatch(self, message: Message) -> ClaimsResult | None:
         """Return the result of a request that may modify the store. Respond to read-only requests immediately."""

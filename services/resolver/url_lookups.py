@@ -12,6 +12,7 @@ from services.resolver.lookups import FetchError
 from services.shared.config.options.tls import TlsOptions
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.net.https import build_client_context, describe_http_error
+from services.shared.net.tls_files import load_roots
 from services.shared.wire.quote import quote
 
 CONNECTIONS_MAX: Final = 100
@@ -31,7 +32,8 @@ class UrlLookups:
         limits = httpx.Limits(
             max_connections=CONNECTIONS_MAX, max_keepalive_connections=IDLE_CONNECTIONS, keepalive_expiry=IDLE_S
         )
-        verify = True if tls is None else build_client_context(tls)
+        # On a system without root certificates, httpx uses its own.
+        verify = build_client_context(tls or TlsOptions()) if tls is not None or load_roots(TlsOptions()) else True
         self._auth = httpx.BasicAuth(address.username, address.password) if address.userinfo else None
         self._client = httpx.AsyncClient(limits=limits, timeout=None, verify=verify, trust_env=False)
 

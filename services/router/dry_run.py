@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, ListenerKind
-from services.router.cluster.gateways import build_gateway_identity, gateway_layers
+from services.router.cluster.gateways import build_gateway_identity, build_gateway_tls
 from services.router.config.compiler import (
     compile_router_config,
     enabled_cluster,
@@ -13,7 +13,7 @@ from services.router.config.compiler import (
 from services.router.leafnodes.setup import compile_leafnode_config
 from services.router.listeners.config import compile_listener_config
 from services.router.ocsp.settings import compile_ocsp
-from services.shared.cluster.routes.engine_transport import build_route_layers
+from services.shared.cluster.routes.engine_transport import build_route_tls
 from services.shared.process.role_plan import MQTT_LISTENER, WEBSOCKET_LISTENER, RolePlan
 
 
@@ -34,9 +34,9 @@ def check_plan(plan: RolePlan) -> None:
     if MQTT_LISTENER in plan.ports:
         compile_listener_config(options, ListenerKind.MQTT)
     if (cluster := enabled_cluster(options)) is not None:
-        build_route_layers(cluster)
+        build_route_tls(cluster)
     if (gateway := enabled_gateway(options)) is not None:
-        gateway_layers(gateway)
+        build_gateway_tls(gateway)
         build_gateway_identity(options, gateway, identity=plan.identity, ports=plan.ports)
     if options.leafnodes is not None:
         compile_leafnode_config(plan, options, config.directory)

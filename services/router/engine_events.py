@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 import trio
 
@@ -40,16 +39,25 @@ from services.shared.engine.events import (
     RemoteRequestAnswered,
     SlowConsumer,
     TraceReported,
+    UnknownAccountUsed,
 )
 from services.shared.role_link.handover import is_link
 from services.shared.system.events import EventClient
+from services.shared.telemetry.boundary import report_internal_error
+from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 EVENTS_MAX = 512
 """Maximum number of events handled before yielding to other tasks."""
 
 PREFIXES_MAX = 1024
 """Number of closed connections whose log prefix is cached for late trace events."""
+
+_AwaitedEvent: TypeAlias = (
+    ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived | MqttEvent
+)
+"""The events that a connection cannot go on without. If another event fails, only its log line or report is lost."""
 
 
 class PeerHandler(Protocol):
@@ -102,6 +110,7 @@ class EventDispatcher:
         self._system = system
         self._on_message = on_message
         self.on_mqtt: Callable[[MqttEvent], None] | None = None
+        self.on_unknown_account: Callable[[str], None] = lambda name: None
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
         self._peer_handlers: list[PeerHandler] = []
@@ -129,7 +138,12 @@ class EventDispatcher:
         """Dispatch up to EVENTS_MAX events and return whether there were any."""
         events = self._engine.events(at_most=EVENTS_MAX)
         for event in events:
-            self._dispatch(event)
+            try:
+                self._dispatch(event)
+            except Exception as error:
+                report_internal_error(self._log, f"the router's handler of {type(event).__name__}", error)
+                if isinstance(event, _AwaitedEvent):
+                    self._engine.close(event.cid, CloseReason.INTERNAL_ERROR, errors.INTERNAL_ERROR)
         self._system.flush(from_engine=True)
         return bool(events)
 
@@ -168,6 +182,12 @@ class EventDispatcher:
                 for handler in self._peer_handlers:
                     if handler.log_prefix(event.cid):
                         handler.on_info(event.cid, event.json)
+            case UnknownAccountUsed():
+                try:
+                    self.on_unknown_account(event.name.decode(errors="replace"))
+                finally:
+                    if event.paused_cid is not None:
+                        self._engine.resume_peer(event.paused_cid)
             case PeerErrorReceived():
                 if self._leafnodes is not None:
                     self._leafnodes.on_error(event.cid, event.text)
@@ -239,8 +259,8 @@ class EventDispatcher:
     def _check_info(self, cid: int, text: bytes) -> None:
         """Close the connection if a client's INFO is not valid JSON; otherwise ignore it."""
         try:
-            json.loads(text)
-        except ValueError:
+            parse_json(text)
+        except InvalidJsonError:
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
     def _trace(self, event: ProtocolTrace) -> None:

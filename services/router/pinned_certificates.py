@@ -10,7 +10,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.system.service import Topology
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.tls import spki_sha256
+from services.shared.net.pins import matches_pins
 from services.shared.wire.close_reasons import CloseReason
 
 
@@ -19,7 +19,7 @@ def close_unpinned(core: RouterCore, topology: Topology, *, old: Options, new: O
     unpinned: list[int] = []
     for cids, pins in _affected(core, topology, old, new):
         for cid, chain in zip(cids, core.engine.views.peer_certificates(cids), strict=True):
-            if not chain or (spki_sha256(chain[0]) or b"").hex() not in pins:
+            if not matches_pins(chain[0] if chain else None, pins):
                 unpinned.append(cid)
     if unpinned:
         core.log.info(f"Disconnect {len(unpinned)} clients due to pinned certs reload")

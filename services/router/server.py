@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import os
-import time
 from typing import TYPE_CHECKING, assert_never
 
 import trio
 
 from services.router.auth.account_lookup import AccountLookup
-from services.router.auth.deferred import DeferredAuth
-from services.router.auth.directory import AuthDirectory, ListenerKind
+from services.router.auth.directory import ListenerKind
+from services.router.auth.login_waits import LoginWaits
 from services.router.cluster.service import ClusterService
-from services.router.config.compiler import (
-    enabled_cluster,
-    enabled_mqtt,
-    waits_for_jetstream,
-)
+from services.router.config.compiler import enabled_cluster, enabled_mqtt, waits_for_jetstream
 from services.router.connections.info_updates import broadcast_info
 from services.router.engine_events import EventDispatcher
 from services.router.leafnodes.launcher import LeafnodeLauncher
@@ -49,14 +44,10 @@ from services.shared.process.control import (
     StreamsReady,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import (
-    MQTT_LISTENER,
-    NATS_LISTENER,
-    WEBSOCKET_LISTENER,
-    RolePlan,
-)
+from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
 
 if TYPE_CHECKING:
+    from services.router.cluster.shared_accounts import SharedAccounts
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
     from services.router.mqtt.service import MqttService
@@ -93,19 +84,27 @@ class Router:
         self._nursery = nursery
         self._streams_ready = trio.Event()
         self._mqtt: MqttService | None = None
+        self._shared_accounts: SharedAccounts | None = None
         engine, handler, log = core.engine, core.connect_handler, core.log
 
         self._config = config = LiveConfig(plan, core)
-        self._lookup = AccountLookup(self._request_account, self._directory_of)
+        self._lookup = AccountLookup(self._request_account)
         self._callouts = CalloutRequests(plan.identity, core, config, self._lookup)
-        deferred_auth = DeferredAuth(nursery, self._lookup, self._callouts.decide, on_done=lambda: self._system.flush())
+        core.logins.waits = LoginWaits(
+            core.logins,
+            engine,
+            nursery,
+            lookup=self._lookup,
+            call_out=self._callouts.decide,
+            on_done=lambda: self._system.flush(),
+            log=log,
+        )
         self._cluster = ClusterService(plan, core, config, on_change=self._cluster_changed)
         self._leafnodes = LeafnodeLauncher(
             plan,
             core,
             nursery,
             cluster=lambda: config.cluster_name,
-            defer_auth=deferred_auth.start,
             on_started=self._attach_leafnodes,
         )
         self._topology = topology = Topology(
@@ -136,8 +135,6 @@ class Router:
             checks=self._ocsp.checks_for,
         )
 
-        handler.set_defer_auth(deferred_auth.start)
-        handler.wall_ns = time.time_ns
         handler.on_auth_error = self._system.on_auth_error
         handler.on_authorized = self._system.on_authorized
         self._client_setup.on_handshake_failed = self._system.on_handshake_failed
@@ -160,6 +157,8 @@ class Router:
         if self._config.directory.operator_mode or self._config.directory.callout is not None:
             self._start_jwt_expiry()
         self._start_role_links(self._system.start(nursery))
+        if options.operators.has_dynamic_resolver:
+            self._share_accounts()
         if layers.gateways is not None:
             gateways = self._cluster.start_gateways(nursery, layers.gateways)
             self._dispatcher.add_peer_handler(gateways)
@@ -183,9 +182,23 @@ class Router:
         from services.router.auth.expiry_timer import close_expired_connections, follow_activation_periods
 
         core = self._core
-        core.connect_handler.expiries = expiries = ExpiryQueue()
+        core.logins.expiries = expiries = ExpiryQueue()
         self._nursery.start_soon(close_expired_connections, expiries, core.engine, core.log, name="JWT expiry")
         self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
+
+    def _share_accounts(self) -> None:
+        from services.router.cluster.shared_accounts import SharedAccounts
+
+        self._shared_accounts = shared = SharedAccounts(
+            self._cluster,
+            self._config,
+            self._system.peers,
+            self._nursery,
+            look_up=self._request_account,
+            release=self._lookup.complete,
+        )
+        self._dispatcher.on_unknown_account = shared.on_used_elsewhere
+        self._core.logins.is_unconfirmed = shared.is_unconfirmed
 
     def _start_mqtt(self) -> None:
         from services.router.mqtt.service import MqttService
@@ -200,7 +213,7 @@ class Router:
         if self._config.options.fleet.routers > 1:
             roles.join_siblings(self._nursery, self._system, self._cluster_changed)
         if roles.resolver is not None:
-            roles.resolver.on_lookup_done = self._lookup.complete
+            roles.resolver.on_lookup_done = self._on_lookup_done
         self._system.requests.is_role = roles.links.is_role
         self._system.requests.is_peer = self._dispatcher.is_peer
         self._dispatcher.add_peer_handler(roles.links)
@@ -260,7 +273,7 @@ class Router:
             case StreamsReady():
                 self._streams_ready.set()
             case AccountLookupDone():
-                self._lookup.complete(command.account)
+                self._on_lookup_done(command.account)
             case LookupAccount():
                 return  # handled by the resolver
             case _:
@@ -292,6 +305,10 @@ class Router:
 
     def _change_accounts(self, changes: AccountChanges, *, loaded_ns: int) -> None:
         """Apply an update from the resolver without visiting the other accounts."""
+        if self._shared_accounts is not None:
+            self._shared_accounts.on_added(
+                name for name in changes.names if name not in self._config.directory.accounts
+            )
         try:
             self._config.change_accounts(changes)
         except ValueError as error:
@@ -348,14 +365,17 @@ class Router:
         if self._roles.resolver is None or not self._roles.resolver.handle_event(event):
             self._system.on_message(event)
 
-    def _directory_of(self, listener: ListenerKind) -> AuthDirectory:
-        return self._leafnodes.directory if listener is ListenerKind.LEAF else self._config.directory
-
     def _request_account(self, account: str) -> None:
         if self._roles.resolver is not None:
             self._roles.resolver.look_up(account)
         else:
             self._send(LookupAccount(account=account))
+
+    def _on_lookup_done(self, account: str) -> None:
+        if self._shared_accounts is not None and self._lookup.is_awaited(account):
+            self._shared_accounts.on_lookup_done(account)
+        else:
+            self._lookup.complete(account)
 
     def _request_reload(self, request_id: int) -> None:
         self._send(RequestReload(request_id=request_id))

@@ -14,6 +14,7 @@ from typing import Final
 from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
+from services.router.auth.logins import Logins
 from services.router.config.compiler import (
     accepts_during_startup,
     compile_router_config,
@@ -91,8 +92,15 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
+    logins = Logins(engine, log, wall_ns=time.time_ns)
     connect_handler = ConnectHandler(
-        engine=engine, config=config, numbers=numbers, permission_cache=permission_cache, counts=counts, log=log
+        engine=engine,
+        logins=logins,
+        config=config,
+        numbers=numbers,
+        permission_cache=permission_cache,
+        counts=counts,
+        log=log,
     )
     fd = plan.sockets.get(NATS_LISTENER)
     if fd is not None and accepts_during_startup(plan.options):
@@ -105,6 +113,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         counts=counts,
         engine=engine,
         imports=imports,
+        logins=logins,
         connect_handler=connect_handler,
     )
 

@@ -10,6 +10,7 @@ from typing import Final
 
 import nats.errors
 
+from services.shared.wire.untrusted_json import parse_json
 from services.tools.command import CommandError, progress, run_command
 from services.tools.connection import add_credential_options, connect
 
@@ -42,7 +43,7 @@ async def _run(options: argparse.Namespace) -> None:
         try:
             server_filter = json.dumps({"server_name": options.node, "exact_match": True}).encode()
             reply = await client.request("$SYS.REQ.SERVER.PING", server_filter, LOOKUP_TIMEOUT_S)
-            server = json.loads(reply.data)["server"]
+            server = parse_json(reply.data)["server"]
             if options.action == "check":
                 return progress("the system account is reachable")
             if not server["jetstream"]:
@@ -55,7 +56,7 @@ async def _run(options: argparse.Namespace) -> None:
                 f"no response from {options.node} ({error}); check that it is running and that "
                 f"NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account{hint}"
             ) from None
-    response = json.loads(reply.data)
+    response = parse_json(reply.data)
     if "error" in response:
         raise CommandError(response["error"]["description"])
     progress(response["data"])

@@ -8,7 +8,6 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block, jetstream_client
 from tests.kit.monitoring import get
 from tests.kit.servers import ServerKind
-from tests.topology.layouts import addresses
 
 ACCOUNTS = """
 accounts { APP { jetstream: enabled, users: [{user: app, password: app}] }, SYS { users: [{user: sys, password: sys}] } }
@@ -24,7 +23,7 @@ class OperatedCluster:
     def __init__(self, fleet, count=3, *, options=None):
         self.fleet = fleet
         self.names = [f"n{number}" for number in range(1, count + 1)]
-        self.routes = addresses(*self.names)
+        self.routes = fleet.addresses(*self.names)
         self._options = options or {}
 
     def start(self, *names, clustered=True, jetstream="", more=""):

@@ -32,7 +32,12 @@ async def test_divergent_replica_with_valid_checksums_is_rebuilt(fleet):
     await trio.run_process([find_natsfleet(), "store", "verify", cluster.store("n3")])
     await cluster.start("n3").wait_for_log("n3", "quarantined files of stream 'APP > ORDERS'")
     await cluster.wait_healthy()
-    assert (await get(fleet["n3"], "/jsz")).json()["incidents"] == {"quarantined": 1}
+
+    async def reports_only_the_quarantine():
+        return (await get(fleet["n3"], "/jsz")).json()["incidents"] == {"quarantined": 1}
+
+    # The node counts its damaged replicas once a second.
+    await eventually(reports_only_the_quarantine, within_s=RECOVERY_S)
     cluster.stop("n3")
     assert files_with(store / "quarantine", forged)
     assert files_with(store / "streams", b"order 7")

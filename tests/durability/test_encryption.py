@@ -105,13 +105,13 @@ async def test_change_that_keeps_the_checksum_is_detected(fleet, cipher):
 
 
 @pytest.mark.parametrize(("pattern", "position"), [("streams/*/*.blk", 150), ("log/*.log", 3 * 4096 + 30)])
-async def test_changed_replica_is_rebuilt(fleet, pattern, position):
+async def test_changed_replica_is_restored(fleet, pattern, position):
     cluster = await seeded(fleet, KEY, count=3)
     cluster.stop("n1")
     xor_into(min(store_of(cluster).glob(pattern)), position, b"\1")
     await cluster.start("n1", jetstream=KEY).wait_for_log("n1", "failed authentication")
     assert await metric(fleet["n1"], "authentication_failures_total") == 1
-    await cluster.wait_for_log("n1", "quarantined files of stream" if "blk" in pattern else "is damaged from offset")
+    await cluster.wait_for_log("n1", "repaired 0.blk of stream" if "blk" in pattern else "is damaged from offset")
     await cluster.wait_healthy()
     await cluster.check_serving()
 
@@ -138,7 +138,8 @@ async def test_plaintext_and_changed_meta_state_are_rejected_after_the_rewrite(f
     await cluster.wait_for_log("n1", "0.blk failed authentication: its header")
     cluster.stop("n1")
     for text in (read_checksummed(str(store / "streams.json"))[:-4] + '"}', plain_meta):
-        write_checksummed(str(store / "streams.json"), text)
+        for name in ("streams.json", "streams-again.json"):
+            write_checksummed(str(store / name), text)
         config = "server_name: n1\n" + ACCOUNTS + fleet.jetstream("n1", KEY)
         code, log = expect_start_failure(ServerKind.NATSFLEET, config=config)
         assert (code, "the meta state failed authentication" in log) == (1, True), log

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 
+import pytest
 import trio
 
 from tests.durability.operated import RECOVERY_S, OperatedCluster
@@ -86,3 +87,33 @@ async def test_j11_key_is_linearizable_across_failovers(fleet):
             await register.wait_for_progress()
             await register.wait_for_readers(cluster.names)
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("reader", ["control plane", "engine"])
+async def test_j11_leader_answers_no_message_get_without_a_quorum(fleet, reader):
+    cluster = OperatedCluster(fleet).start()
+    await cluster.seed("KV", num_replicas=3, max_msgs_per_subject=1)
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        leader = (await eventually(lambda: js.try_api("STREAM.INFO.KV")))["cluster"]["leader"]
+    other = next(node for node in cluster.names if node != leader)
+
+    async def write(js):
+        reply = await try_exchange(js, "KV.new", b"value", within_s=1)
+        return reply and reply.payload and "error" not in reply.json() and reply.json()["seq"]
+
+    async with cluster.client(leader) as reading, cluster.client(other) as writing:
+        await eventually(lambda: write(writing), within_s=RECOVERY_S, what="a write")
+        if reader == "engine":
+            await reading.api("STREAM.MSG.GET.KV", last_by_subj="KV.new")
+        # The leader cannot tell silent followers from followers that have replaced it and accepted newer writes.
+        followers = [fleet[node].role_pid("nf-jetstream") for node in cluster.names if node != leader]
+        for follower in followers:
+            os.kill(follower, signal.SIGSTOP)
+        try:
+            answer = await reading.try_api("STREAM.MSG.GET.KV", within_s=0.5, last_by_subj="KV.new")
+        finally:
+            for follower in followers:
+                os.kill(follower, signal.SIGCONT)
+        assert not answer
+        await eventually(lambda: reading.try_api("STREAM.MSG.GET.KV", last_by_subj="KV.new"), within_s=RECOVERY_S)

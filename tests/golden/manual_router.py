@@ -7,6 +7,7 @@ import json
 from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import ListenerKind
+from services.router.auth.logins import Logins
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.counts import ConnectionCounts
@@ -56,7 +57,13 @@ class ManualRouter:
         imports.install(before={}, after=compiled.imports)
         permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self.connect_handler = ConnectHandler(
-            engine=self.engine, config=compiled, numbers=numbers, permission_cache=permissions, counts=counts, log=log
+            engine=self.engine,
+            logins=Logins(self.engine, log, wall_ns=lambda: 0),
+            config=compiled,
+            numbers=numbers,
+            permission_cache=permissions,
+            counts=counts,
+            log=log,
         )
         self.chunk_bytes = chunk_bytes
 

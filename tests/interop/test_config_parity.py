@@ -122,6 +122,11 @@ def test_digests_match_nats_server(table: str, folder: Path) -> None:
         "x: 1.0\ny: -2.50\nz: 0.0000001\nu: 123456789012345678901234.5\nv: 100000000000000000000.5\nw: 0.000001\n"
         "port: $x\nport: $y\nport: $z\nport: $u\nport: $v\nport: $w\nport: 4222",
         "d: 2020-01-01T10:10:10Z\nl: [1, 2 , {c: 1k, b: [true, off]}, -5GiB]\nport: $d\nport: $l\nport: 4222",
+        "x: 2097152.0\ny: -0.0\nz: 9007199254740993.0\nport: $x\nport: $y\nport: $z\nport: 4222",
+        # Repeated blocks, and JSON that natsfleet reads differently.
+        "authorization {token: a}\nauthorization {user: b}\nleafnodes {port: 1}\nleaf {no_advertise: true}",
+        '{"port": 1, "server_name": null, "server_metadata": {"Z\\u00fcrich": "a"}}',
+        '{"authorization": {"user": null, "timeout": 2.0}, "server_tags": [null]}',
     ],
 )
 def test_digest_matches_for_all_value_types(text: str, folder: Path) -> None:

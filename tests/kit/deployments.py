@@ -10,7 +10,7 @@ from typing import Any
 
 import bcrypt
 
-from tests.kit.certificates import CertificateAuthority
+from tests.kit.certificates import Certificate, CertificateAuthority
 from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind
 
@@ -62,13 +62,27 @@ class Deployment:
             server.assert_no_processes_left()
             server.discard()
 
+    def host(self, name: str) -> str:
+        """Return the host by which other servers know this one."""
+        return "127.0.0.1"
+
+    def addresses(self, *names: str) -> dict[str, str]:
+        """Return a new `host:port` for each server."""
+        return {name: f"{self.host(name)}:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
+
+    def listen(self, address: str) -> str:
+        """Return the option with which a listener is reachable at one of the `addresses`."""
+        return f'listen: "{address}"'
+
     def jetstream(self, name: str, more: str = "") -> str:
         """Return a `jetstream` block with this server's store directory."""
         return f'jetstream {{ store_dir: "{self.folder / name}"\n{more} }}\n'
 
     def tls(self, name: str, *, host: str = "127.0.0.1") -> str:
         """Return a `tls` block with a new certificate that is valid only for `host`."""
-        certificate = self.authority.issue(name, subject=[("CN", name)], ip=[host])
+        return self.tls_block(self.authority.issue(name, subject=[("CN", name)], ip=[host]))
+
+    def tls_block(self, certificate: Certificate) -> str:
         files = (
             f'cert_file: "{certificate.cert_file}", key_file: "{certificate.key_file}", ca_file: '
             f'"{self.authority.ca_file}"'
@@ -79,12 +93,18 @@ class Deployment:
         """Return a `cluster` block with a per-node certificate, a hashed password and permissions."""
         urls = ", ".join(f'"tls://route:{ROUTE_PASSWORD}@{address}"' for address in routes)
         return f"""cluster {{
-            name: {cluster}, listen: "{listen}", routes: [{urls}]
+            name: {cluster}, {self.listen(listen)}, routes: [{urls}]
             authorization {{ user: route, password: "{ROUTE_HASH}", timeout: 10 }}
             permissions {{ import {{ deny: "private.>" }}, export {{ deny: "private.>" }} }}
             {self.tls(name, host=listen.partition(":")[0])}
         }}
         """
+
+    def close(self) -> None:
+        """Print the servers' logs and kill them."""
+        print(self.logs())
+        for server in self.servers.values():
+            server.discard()
 
     def logs(self) -> str:
         """Return the tail of every server's log."""
@@ -98,6 +118,4 @@ def deployment(kind: ServerKind, folder: Path) -> Iterator[Deployment]:
     try:
         yield instance
     finally:
-        print(instance.logs())
-        for server in instance.servers.values():
-            server.discard()
+        instance.close()

@@ -18,6 +18,7 @@ from tests.kit.ports import free_ports
 from tests.kit.power_loss import PowerLossSimulator
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import FREE_PORT, Server, ServerKind, start_server
+from tests.kit.slow_disks import SlowDisk
 
 FAST_PING_CONFIG = 'ping_interval: "500ms", ping_max: 2, '
 """Route ping settings that detect a partition quickly."""
@@ -55,6 +56,8 @@ class JetStreamCluster:
         self.servers: dict[str, Server] = {}
         self.power: dict[str, PowerLossSimulator] = {}
         """Power loss simulators, by node name."""
+        self.disks: dict[str, SlowDisk] = {}
+        """Controls for the latency of the stores, by node name."""
 
     @property
     def names(self) -> list[str]:
@@ -89,7 +92,8 @@ class JetStreamCluster:
         )
 
     def _environment(self, name: str) -> dict[str, str]:
-        return self.power[name].environment() if name in self.power else {}
+        simulator = self.power.get(name) or self.disks.get(name)
+        return simulator.environment() if simulator is not None else {}
 
     async def start(self, *names: str) -> None:
         """Start these nodes concurrently and wait until they are ready."""
@@ -210,6 +214,7 @@ async def jetstream_cluster(
     jetstream: str = "",
     tags: dict[str, str] | None = None,
     power_may_fail: bool = False,
+    disks_may_stall: bool = False,
     networks: NetworkNamespaces | None = None,
 ) -> AsyncIterator[JetStreamCluster]:
     """Run a JetStream cluster for the duration of the block."""
@@ -218,6 +223,8 @@ async def jetstream_cluster(
     )
     if power_may_fail:
         cluster.power = {name: PowerLossSimulator(cluster.store(name)) for name in cluster.names}
+    if disks_may_stall:
+        cluster.disks = {name: SlowDisk(cluster.store(name)) for name in cluster.names}
     try:
         await cluster.start(*cluster.names)
         await cluster.wait_ready()

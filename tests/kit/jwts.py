@@ -30,11 +30,14 @@ _STARTED_S = int(time.time())
 
 
 class Issuer:
-    """A fresh key pair of a `kind` ("operator", "account" or "user") that signs JWTs and nonces."""
+    """A key pair of a `kind` ("operator", "account" or "user") that signs JWTs and nonces.
 
-    def __init__(self, kind: str) -> None:
+    It is fresh, unless its 32 bytes of `entropy` are given.
+    """
+
+    def __init__(self, kind: str, *, entropy: bytes = b"") -> None:
         prefix = getattr(nkeys, f"PREFIX_BYTE_{kind.upper()}")
-        self.seed = nkeys.encode_seed(os.urandom(32), prefix).decode().rstrip("=")
+        self.seed = nkeys.encode_seed(entropy or os.urandom(32), prefix).decode().rstrip("=")
         self._pair = nkeys.from_seed(self.seed.encode())
         self.public: str = self._pair.public_key.decode()
 

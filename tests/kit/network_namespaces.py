@@ -40,24 +40,24 @@ class NetworkNamespaces:
 
     def create(self) -> None:
         """Create the bridge and the namespaces."""
-        _ip(
+        run_ip(
             f"link add {self._prefix} type bridge",
             f"addr add {self._gateway} dev {self._prefix}",
             f"link set {self._prefix} up",
         )
         for node, address in self._nodes.items():
             namespace = self.namespace(node)
-            _ip(f"netns add {namespace}", f"link add {namespace} type veth peer name eth0 netns {namespace}")
-            _ip(f"link set {namespace} master {self._prefix} up")
-            _ip(f"addr add {address}/24 dev eth0", "link set eth0 up", "link set lo up", netns=namespace)
+            run_ip(f"netns add {namespace}", f"link add {namespace} type veth peer name eth0 netns {namespace}")
+            run_ip(f"link set {namespace} master {self._prefix} up")
+            run_ip(f"addr add {address}/24 dev eth0", "link set eth0 up", "link set lo up", netns=namespace)
 
     def remove(self) -> None:
         """Delete the namespaces and the bridge."""
         for node in self._nodes:
             with suppress(subprocess.CalledProcessError):
-                _ip(f"netns del {self.namespace(node)}")
+                run_ip(f"netns del {self.namespace(node)}")
         with suppress(subprocess.CalledProcessError):
-            _ip(f"link del {self._prefix}")
+            run_ip(f"link del {self._prefix}")
 
     def allow_only(self, ports: Iterable[int]) -> None:
         """Firewall every node so that only TCP packets from or to these ports are routed."""
@@ -65,7 +65,7 @@ class NetworkNamespaces:
             f"rule add pref 100 ipproto tcp {end} {port} lookup main" for port in ports for end in ("sport", "dport")
         ]
         for node in self._nodes:
-            _ip(*allowed, "rule add pref 200 ipproto tcp blackhole", netns=self.namespace(node))
+            run_ip(*allowed, "rule add pref 200 ipproto tcp blackhole", netns=self.namespace(node))
 
     def partition(self, node: str, others: Iterable[str]) -> None:
         """Drop all traffic between `node` and `others`."""
@@ -74,7 +74,7 @@ class NetworkNamespaces:
                 if sender != receiver and (sender, receiver) not in self._partitioned:
                     self._partitioned.add((sender, receiver))
                     address = self.address(receiver)
-                    _ip(
+                    run_ip(
                         f"neigh replace {address} lladdr {BLACKHOLE_MAC} dev eth0 nud permanent",
                         netns=self.namespace(sender),
                     )
@@ -86,11 +86,11 @@ class NetworkNamespaces:
     def heal(self) -> None:
         """Remove all partitions."""
         for sender, receiver in sorted(self._partitioned):
-            _ip(f"neigh del {self.address(receiver)} dev eth0", netns=self.namespace(sender))
+            run_ip(f"neigh del {self.address(receiver)} dev eth0", netns=self.namespace(sender))
         self._partitioned.clear()
 
 
-def _ip(*commands: str, netns: str = "") -> None:
+def run_ip(*commands: str, netns: str = "") -> None:
     netns_args = ["-n", netns] if netns else []
     subprocess.run(
         ["ip", *netns_args, "-batch", "-"], input="\n".join(commands), text=True, check=True, capture_output=True
@@ -118,7 +118,7 @@ def private_network() -> Iterator[None]:
     with open("/proc/thread-self/ns/net") as original:
         assert libc.unshare(CLONE_NEWNET) == 0, "network namespaces need root"
         try:
-            _ip("link set lo up")
+            run_ip("link set lo up")
             yield
         finally:
             assert libc.setns(original.fileno(), CLONE_NEWNET) == 0

@@ -14,28 +14,12 @@ from __future__ import annotations
 
 import os
 import struct
-import subprocess
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
-from tempfile import mkdtemp
+
+from tests.kit.preload import build_preload_library
 
 UNDO_HEADER = struct.Struct("<QQQ")
-
-
-@cache
-def build_preload_library() -> Path:
-    """Compile the library once per test process and return its path."""
-    built = Path(mkdtemp(prefix="unsynced-writes-")) / "unsynced_writes.so"
-    source = Path(__file__).with_name("unsynced_writes.c")
-    result = subprocess.run(
-        ["cc", "-O2", "-shared", "-fPIC", "-o", str(built), str(source), "-ldl", "-lpthread"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, f"{source.name} failed to compile: {result.stderr}"
-    return built
 
 
 class PowerLossSimulator:
@@ -49,7 +33,7 @@ class PowerLossSimulator:
     def environment(self) -> dict[str, str]:
         """Return the environment variables that enable write tracking in a server."""
         return {
-            "LD_PRELOAD": str(build_preload_library()),
+            "LD_PRELOAD": str(build_preload_library("unsynced_writes")),
             "UNSYNCED_BELOW": str(self._directory),
             "UNSYNCED_NOTES": str(self._undo_dir),
         }

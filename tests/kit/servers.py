@@ -24,6 +24,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.warm_starts import REPOSITORY, warm_starts
 
 START_TIMEOUT_S = 20.0
@@ -77,8 +78,10 @@ def netns_prefix(network: str) -> list[str]:
 
 
 def server_environment() -> dict[str, str]:
-    """Return the current environment without `NATS*` variables and with the repository on PYTHONPATH."""
-    environment = {key: value for key, value in os.environ.items() if not key.startswith("NATS")}
+    """Return the current environment without the caller's `NATS*` settings and with the repository on PYTHONPATH."""
+    environment = {
+        key: value for key, value in os.environ.items() if key == REPORT_FILE_VARIABLE or not key.startswith("NATS")
+    }
     environment["PYTHONPATH"] = str(REPOSITORY)
     return environment
 

@@ -19,6 +19,7 @@ from functools import partial
 from graphlib import TopologicalSorter
 from pathlib import Path
 
+from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.eventually import eventually_blocking
 from tests.kit.network_namespaces import network_namespaces
 from tests.kit.servers import REPOSITORY
@@ -69,6 +70,10 @@ class Container:
             ["-r" if item.get("read_only") else "-w", "--bind", str(volume(item)), item["target"]]
             for item in service.get("volumes", ())
         ]
+        if reports := os.environ.get(REPORT_FILE_VARIABLE):
+            (root / "internal-errors").touch()
+            mounts.append(["-w", "--bind", reports, "/internal-errors"])
+            self._env.append(f"{REPORT_FILE_VARIABLE}=/internal-errors")
         script = [shlex.join(["mount", "--mkdir", *args, f"{root}{target}"]) for *args, target in mounts]
         entrypoint = service.get("entrypoint") or json.loads(instruction("ENTRYPOINT")[0])
         command = [

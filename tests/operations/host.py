@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 from services.tools.probe import probe
 from tests.kit.eventually import eventually_blocking
+from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
 from tests.kit.tools import find_tool
 
@@ -56,7 +57,7 @@ def run(*command, fails=False, cwd=None, stdin="", **environment):
     """Run a command with only PATH and these variables set. Return its combined stdout and stderr."""
     result = subprocess.run(
         list(map(str, command)),
-        env={"PATH": os.environ["PATH"], **environment},
+        env=minimal_environment() | environment,
         cwd=cwd,
         input=stdin,
         stdout=subprocess.PIPE,

@@ -5,6 +5,7 @@ import subprocess
 from contextlib import contextmanager
 
 from tests.kit.eventually import eventually_blocking
+from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
 from tests.operations.containers import TOOLS
 from tests.operations.host import MONITORS, run, until_healthy
@@ -17,7 +18,7 @@ NODE_FLAGS = [f"--node=n{number}.pid=http://127.0.0.1:{port}" for number, port i
 def background(command, log, **environment):
     with log.open("ab") as output:
         process = subprocess.Popen(
-            command, env={"PATH": os.environ["PATH"], **environment}, cwd=log.parent, stdout=output, stderr=output
+            command, env=minimal_environment() | environment, cwd=log.parent, stdout=output, stderr=output
         )
     try:
         yield process

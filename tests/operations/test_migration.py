@@ -11,7 +11,7 @@ import trio
 
 from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.archive import encode_entry
-from services.jetstream_node.streams.staging import STAGED_KEY
+from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from tests.durability.operated import OperatedCluster, try_request
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually
@@ -45,6 +45,17 @@ async def pair(originals, fleet, tmp_path):
         await old.create_consumer("S", "worker", ack_wait=HOUR_NS)
         await old.publish("s")
         yield old, new, migration(source, fleet["n1"], tmp_path)
+
+
+async def test_unknown_natsfleet_keys_are_copied_with_a_warning(pair):
+    old, new, migrate = pair
+    await old.create_stream("T", metadata={"natsfleet.owner": "shop"})
+    await old.create_consumer("T", "C", metadata={"natsfleet.team": "red"})
+    output = (await migrate.run("--ack-wait=0")).text
+    assert 'the metadata key "natsfleet.owner" of stream T is copied, but has no effect' in output
+    assert 'the metadata key "natsfleet.team" of consumer T > C is copied, but has no effect' in output
+    assert (await new.api("STREAM.INFO.T"))["config"]["metadata"]["natsfleet.owner"] == "shop"
+    assert (await new.api("CONSUMER.INFO.T.C"))["config"]["metadata"]["natsfleet.team"] == "red"
 
 
 @pytest.mark.parametrize("release", RELEASES)

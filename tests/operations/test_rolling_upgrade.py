@@ -80,7 +80,8 @@ def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     assert versions() == [OLD, OLD, None]
 
 
-def test_broken_build_leaves_cluster_serving(cluster):
+def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
+    expect_internal_error("No module named 'a_missing_dependency'")
     add_stream("ORDERS", "--replicas=3")
     broken = derived_build(cluster / "broken", starts=False)
     output = roll(cluster, "--to", broken / "bin/natsfleet", "--timeout=60", fails=True)

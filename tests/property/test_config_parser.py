@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from services.shared.config.errors import ConfigError
 from services.shared.config.syntax.digest import config_digest
+from services.shared.config.syntax.json_lexer import is_json_object
 from services.shared.config.syntax.parser import ConfigMap, Value, parse
 
 TOKENS = [
@@ -45,11 +46,32 @@ TOKENS = [
     "é",
     "\udc80",
 ]
+JSON_TOKENS = [
+    "{",
+    "}",
+    "[",
+    "]",
+    ",",
+    ":",
+    '"k":',
+    '"s"',
+    '"',
+    "\\",
+    "1",
+    "0",
+    ".5",
+    "e3",
+    "-",
+    "null",
+    " ",
+    "[1]",
+    "{}",
+]
 KEY = st.text(st.characters(codec="ascii", categories=["L", "N"]), min_size=1, max_size=8)
-PLAIN = st.text(st.characters(codec="utf-8", categories=["L"]), max_size=8)
+TEXT = st.text(st.characters(codec="utf-8", min_codepoint=1), max_size=8)
 TREE = st.recursive(
-    st.booleans() | st.integers(-(2**63), 2**63 - 1) | PLAIN,
-    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(KEY, inner, max_size=4),
+    st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.floats(-1e15, 1e15) | TEXT,
+    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(TEXT, inner, max_size=4),
     max_leaves=12,
 )
 
@@ -80,10 +102,25 @@ def test_arbitrary_text_parses_or_raises_config_error(text: str) -> None:
         assert str(error)
 
 
-@given(st.dictionaries(KEY, TREE, max_size=5))
-def test_indented_json_round_trips(tree: dict[str, Any]) -> None:
-    """The JSON is indented because nats-server does not parse a number directly before a bracket as a number."""
-    assert plain(read(json.dumps(tree, ensure_ascii=False, indent=1))) == tree
+@given(
+    st.dictionaries(TEXT, TREE, max_size=5),
+    st.booleans(),
+    st.sampled_from([None, 0, 2, "\t"]),
+    st.sampled_from([(",", ":"), (", ", ": "), ("\r\n,", " :\r\n")]),
+)
+def test_json_round_trips(tree: dict[str, Any], ensure_ascii: bool, indent: Any, separators: tuple[str, str]) -> None:
+    assert plain(read(json.dumps(tree, ensure_ascii=ensure_ascii, indent=indent, separators=separators))) == tree
+
+
+@given(st.lists(st.sampled_from(JSON_TOKENS), max_size=12).map("".join))
+def test_json_is_recognized_as_by_the_standard_library(inner: str) -> None:
+    text = f'{{"a":{inner}}}'
+    try:
+        json.loads(text)
+    except ValueError:
+        assert not is_json_object(text)
+    else:
+        assert is_json_object(text)
 
 
 @given(st.dictionaries(KEY, st.integers(0, 999), min_size=1, max_size=5))

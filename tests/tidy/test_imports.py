@@ -71,6 +71,34 @@ def test_io_is_limited_to_allowed_modules() -> None:
     forbid("world", {path: "uses " + ", ".join(names) for path, names in uses.items() if names})
 
 
+JSON_DECODERS: Final = re.compile(r"\bjson\.(?:loads?|JSONDecoder|decode|Decoder)\b(?!\[)")
+JSON_READERS: Final = (
+    "services/shared/wire/untrusted_json.py",
+    # These read only what the node's own engine has encoded, or its own files.
+    "services/jetstream_node/api/info_templates.py",
+    "services/jetstream_node/meta/state_machine.py",
+    "services/jetstream_node/schema/decoding.py",  # only asks whether msgspec supports a type
+    "services/jetstream_node/storage/",
+    "services/jetstream_node/store_command/",
+    "services/router/connections/metadata.py",
+    "services/shared/engine/",
+    "services/shared/wire/json_text.py",
+    "services/supervisor/status/readiness.py",
+    # These read the tool's own journal, or the output of a program that the operator named.
+    "services/tools/migrate/journal.py",
+    "services/tools/upgrade/",
+)
+
+
+def test_untrusted_json_has_one_decoder() -> None:
+    users = {
+        path: f"calls {found[0]}; use services.shared.wire.untrusted_json instead"
+        for path in paths("services", suffix=".py")
+        if not path.startswith(JSON_READERS) and (found := JSON_DECODERS.search(text(path)))
+    }
+    forbid("json", users)
+
+
 def test_only_the_engine_package_imports_the_native_module() -> None:
     users = {
         path: "imports _native; use services.shared.engine instead"

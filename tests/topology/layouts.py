@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 from tests.kit import jwts
+from tests.kit.eventually import eventually_blocking
 from tests.kit.ports import free_ports
 from tests.kit.servers import ServerKind
 from tests.topology.sites import Site
@@ -43,10 +45,6 @@ def via_import(site):
     return replace(site, login=GUEST, api="APP.API")
 
 
-def addresses(*names):
-    return {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
-
-
 def remotes(address, users=("app",)):
     entries = ", ".join(f'{{url: "nats://{user}:{user}@{address}", account: {user.upper()}}}' for user in users)
     return f"leafnodes {{ remotes: [{entries}] }}\n"
@@ -54,7 +52,7 @@ def remotes(address, users=("app",)):
 
 def start_hub(fleet, extra_config, *, without_jetstream=()):
     """Start a secured cluster in the domain `hub`. `extra_config` maps each node name to additional configuration."""
-    routes = addresses(*extra_config)
+    routes = fleet.addresses(*extra_config)
     for name, config in extra_config.items():
         # nats-server counts route URLs as JetStream nodes.
         seeds = [address for seed, address in routes.items() if seed not in without_jetstream]
@@ -80,11 +78,11 @@ def cluster(fleet):
 
 
 def leafnodes(fleet):
-    hub = addresses("n1", "n2", "n3")
-    start_hub(fleet, {name: f'leafnodes {{ listen: "{address}" }}' for name, address in hub.items()})
+    hub = fleet.addresses("n1", "n2", "n3")
+    start_hub(fleet, {name: f"leafnodes {{ {fleet.listen(address)} }}" for name, address in hub.items()})
     for name, address in hub.items():
         fleet.start(f"at_{name}", EDGE_ACCOUNTS + remotes(address))
-    edge = addresses("clustered", "clustered_peer")
+    edge = fleet.addresses("clustered", "clustered_peer")
     for name, node in zip(edge, ("n2", "n3"), strict=True):
         routes = fleet.secured_cluster(name, cluster="EDGE", listen=edge[name], routes=edge.values())
         fleet.start(name, EDGE_ACCOUNTS + routes + remotes(hub[node]))
@@ -95,8 +93,8 @@ def leafnodes(fleet):
 
 
 def shared_domain(fleet):
-    hub = addresses("n1", "n2", "n3")
-    start_hub(fleet, {name: f'leafnodes {{ listen: "{address}" }}' for name, address in hub.items()})
+    hub = fleet.addresses("n1", "n2", "n3")
+    start_hub(fleet, {name: f"leafnodes {{ {fleet.listen(address)} }}" for name, address in hub.items()})
     accounts = EDGE_ACCOUNTS.replace("APP {", "APP { jetstream: enabled,") + remotes(hub["n2"], ("app", "sys"))
     fleet.start("no_jetstream", accounts + IN_HUB_DOMAIN)
     fleet.start("extending", accounts + fleet.jetstream("extending", "domain: hub, extension_hint: will_extend"))
@@ -104,11 +102,11 @@ def shared_domain(fleet):
 
 
 def gateway(fleet):
-    ports = addresses("n1", "n2", "n3", "far")
+    ports = fleet.addresses("n1", "n2", "n3", "far")
 
     def block(name, cluster_name, extra_config=""):
         return (
-            f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", '
+            f"gateway {{ name: {cluster_name}, {fleet.listen(ports[name])}, "
             f"{fleet.tls(f'gateway-{name}')}\n{extra_config} }}\n"
         )
 
@@ -121,15 +119,20 @@ def gateway(fleet):
 
 def supercluster(fleet):
     """Three replicas fit only in HUB. FAR has one JetStream node, one server without JetStream and a leafnode."""
-    ports, routes = addresses("n1", "n2", "n3", "far", "far_no_jetstream"), addresses("far", "far_no_jetstream")
+    ports, routes = (
+        fleet.addresses("n1", "n2", "n3", "far", "far_no_jetstream"),
+        fleet.addresses("far", "far_no_jetstream"),
+    )
     urls = f'gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}, {{name: FAR, url: "tls://{ports["far"]}"}}]'
 
     def block(name, cluster_name):
-        return f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", {fleet.tls(f"gateway-{name}")}\n{urls} }}\n'
+        return (
+            f"gateway {{ name: {cluster_name}, {fleet.listen(ports[name])}, {fleet.tls(f'gateway-{name}')}\n{urls} }}\n"
+        )
 
     start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
-    (leaf_port,) = addresses("far").values()
-    far = fleet.jetstream("far", "domain: hub") + f'leafnodes {{ listen: "{leaf_port}" }}\n'
+    (leaf_port,) = fleet.addresses("far").values()
+    far = fleet.jetstream("far", "domain: hub") + f"leafnodes {{ {fleet.listen(leaf_port)} }}\n"
     fleet.start("leafnode", EDGE_ACCOUNTS + remotes(leaf_port))
     for name, jetstream in (("far", far), ("far_no_jetstream", IN_HUB_DOMAIN)):
         cluster = fleet.secured_cluster(name, cluster="FAR", listen=routes[name], routes=routes.values())
@@ -154,6 +157,12 @@ class Operator:
             f'resolver {{ type: full, dir: "{self._folder / f"jwt-{name}"}" }}\n'
         ) + jwts.resolver_preload_config(accounts | ({self.app: self.app_jwt} if preload_app else {}))
 
+    def store_app(self, name):
+        """Put the account into a full resolver's directory, as an earlier push would have."""
+        directory = self._folder / f"jwt-{name}"
+        directory.mkdir()
+        (directory / f"{self.app.public}.jwt").write_text(self.app_jwt)
+
     def login(self, account):
         user = jwts.Issuer("user")
         path = self._folder / f"{user.public}.creds"
@@ -162,11 +171,54 @@ class Operator:
 
 
 def operator_mode(fleet):
-    operator, routes = Operator(fleet.folder), addresses("n1", "n2", "n3")
+    operator, routes = Operator(fleet.folder), fleet.addresses("n1", "n2", "n3")
     for name, listen in routes.items():
         block = fleet.secured_cluster(name, cluster="HUB", listen=listen, routes=routes.values())
         fleet.start(name, operator.config(name) + fleet.jetstream(name) + block)
     return {"follower": Site(fleet["n2"], login=operator.login(operator.app), leader="n1")}
+
+
+def cache_resolvers(fleet):
+    """Only a server without JetStream has the account. The JetStream nodes load it when a client connects to one."""
+    operator, routes = Operator(fleet.folder), fleet.addresses("store", "n1", "n2", "n3")
+    operator.store_app("store")
+    for name, listen in routes.items():
+        config = operator.config(name, preload_app=False)
+        if name != "store":
+            config = config.replace("type: full", "type: cache") + fleet.jetstream(name)
+        fleet.start(name, config + fleet.secured_cluster(name, cluster="HUB", listen=listen, routes=routes.values()))
+        fleet[name].wait_ready()
+    return {"follower": Site(fleet["n2"], login=operator.login(operator.app), leader="n1")}
+
+
+def helm_supercluster(lab):
+    """Two clusters of three in operator mode. As in the Helm chart, no listener has a host or an `advertise`."""
+    operator = Operator(lab.folder)
+    clusters = {cluster: [f"{cluster}{number}" for number in range(3)] for cluster in ("east", "west")}
+    gateways = [
+        {"name": name, "urls": [f"tls://{lab.name_group(name, *hosts)}:7222"]} for name, hosts in clusters.items()
+    ]
+    for cluster_name, names in clusters.items():
+        routes = json.dumps([f"tls://{lab.host(name)}:6222" for name in names])
+        for name in names:
+            operator.store_app(name)
+            tls = lab.tls(name)
+            blocks = f"""
+            "cluster": {{ "name": "{cluster_name}", "no_advertise": true, "port": 6222, "routes": {routes}, {tls} }},
+            "gateway": {{ "name": "{cluster_name}", "port": 7222, "gateways": {json.dumps(gateways)}, {tls} }},
+            "leafnodes": {{ "no_advertise": true, "port": 7422 }},
+            "http_port": 8222, "lame_duck_duration": "30s", "lame_duck_grace_period": "10s"
+            """
+            lab.start(name, operator.config(name, preload_app=False) + lab.jetstream(name) + blocks)
+    eventually_blocking(
+        lambda: all(
+            lab.page(name, "/jsz").get("meta_cluster", {}).get("cluster_size") == 6
+            and lab.page(name, "/healthz")["status"] == "ok"
+            for name in lab.servers
+        )
+    )
+    site = Site(lab["east1"], login=operator.login(operator.app), leader="east0", cluster="east")
+    return {"far": replace(site, server=lab["west1"]), "near": site}
 
 
 def separate_roles(fleet):
@@ -192,6 +244,12 @@ LAYOUTS = {
     gateway: (BOTH, ["far"]),
     supercluster: (OURS, ["far", "import", "leafnode"]),
     operator_mode: (BOTH, ["follower"]),
+    cache_resolvers: (OURS, ["follower"]),
     separate_roles: (OURS, ["direct"]),
     several_routers: (OURS, ["leader", "follower", "import"]),
 }
+LAB_LAYOUTS = {
+    **{layout: sites for layout, (_, sites) in LAYOUTS.items() if layout not in (standalone, separate_roles)},
+    helm_supercluster: ["far", "near"],
+}
+"""The layouts of several servers, which also run with a host for each."""

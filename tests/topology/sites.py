@@ -24,6 +24,8 @@ class Site:
     api: str = "$JS.API"
     kv: str = "$KV"
     leader: str = ""
+    cluster: str = ""
+    """The leader's cluster, if streams would not be placed there by default."""
 
 
 class Session:
@@ -61,6 +63,7 @@ class Session:
     async def stream(self, **config):
         """Create the session's stream."""
         config = {"name": self.name, "subjects": [self.subject], "num_replicas": self.replicas, **config}
+        config |= {"placement": {"cluster": self.site.cluster}} if self.site.cluster else {}
         await self.api(f"STREAM.CREATE.{config['name']}", **config)
         await self.settle(config["name"], *config["subjects"])
 
@@ -68,8 +71,11 @@ class Session:
         """Move the stream's leader, then wait until its interest has propagated to the site."""
 
         async def has_expected_leader():
-            leader = (await self.try_api(f"STREAM.INFO.{stream}")).get("cluster", {}).get("leader")
-            if leader and leader != self.site.leader:
+            info = await self.try_api(f"STREAM.INFO.{stream}")
+            leader, placement = info.get("cluster", {}).get("leader"), {"cluster": self.site.cluster}
+            if leader and self.site.cluster and info["config"].get("placement") != placement:
+                await self.try_api(f"STREAM.UPDATE.{stream}", **info["config"] | {"placement": placement})
+            elif leader and leader != self.site.leader:
                 await self.try_api(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": self.site.leader})
             return leader == self.site.leader
 

@@ -9,7 +9,6 @@ from tests.kit.jetstream import jetstream_client
 from tests.kit.network_namespaces import network_namespaces
 from tests.kit.route_peer import route_peer
 from tests.kit.servers import netns_prefix
-from tests.topology.layouts import addresses
 
 NODES = ("n1", "n2", "n3")
 
@@ -45,7 +44,7 @@ async def test_r3_survives_a_node_loss_behind_a_firewall(fleet):
 
 
 async def test_servers_without_jetstream_do_not_count_towards_quorum(fleet):
-    routes = addresses(*NODES, "n4", "n5", "n6")
+    routes = fleet.addresses(*NODES, "n4", "n5", "n6")
     for name, listen in routes.items():
         config = fleet.secured_cluster(name, cluster="C", listen=listen, routes=routes.values())
         fleet.start(name, config + (fleet.jetstream(name) if name in NODES else ""))

@@ -9,7 +9,7 @@ from tests.kit.clusters import wait_for_delivery
 from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.superclusters import read_until_pong
 from tests.kit.warm_starts import REPOSITORY
-from tests.topology.layouts import ACCOUNTS, addresses, remotes, start_hub
+from tests.topology.layouts import ACCOUNTS, remotes, start_hub
 
 
 async def delivery_to(js, subject):
@@ -91,7 +91,7 @@ async def test_overlong_subjects_are_rejected_without_side_effects(fleet):
 
 
 async def test_internal_traffic_reaches_neither_clients_nor_another_domain(fleet):
-    hub = addresses("n1")["n1"]
+    hub = fleet.addresses("n1")["n1"]
     start_hub(fleet, {"n1": f'leafnodes {{ listen: "{hub}" }}', "n2": "", "n3": ""})
     fleet.start("edge", ACCOUNTS + fleet.jetstream("edge", "domain: edge") + remotes(hub, ["sys"]))
     async with (

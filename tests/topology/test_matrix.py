@@ -1,4 +1,4 @@
-"""Every scenario at every site of every layout."""
+"""Every scenario at every site of every layout, on loopback and in the lab. Without `FAULT_CYCLES`, the lab has a sample."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.faults.lengths import is_long_run
 from tests.kit.deployments import deployment
+from tests.kit.lab import lab_of_hosts
 from tests.kit.servers import ServerKind
 from tests.topology.dead_letter_scenarios import dead_letters
-from tests.topology.layouts import LAYOUTS
+from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
@@ -26,17 +28,26 @@ def applies(kind, site, scenario):
     return kind is ServerKind.NATSFLEET or (site, scenario) not in (("import", backup), ("default_domain", pull))
 
 
+LAB_SAMPLE = ((helm_supercluster, "far"), (leafnodes, "clustered"))
+SITES = [
+    (deployment, kind, layout, site) for layout, (kinds, sites) in LAYOUTS.items() for kind in kinds for site in sites
+]
+SITES += [
+    (lab_of_hosts, ServerKind.NATSFLEET, layout, site)
+    for layout, sites in LAB_LAYOUTS.items()
+    for site in sites
+    if is_long_run() or (layout, site) in LAB_SAMPLE
+]
 CELLS = [
     pytest.param(
+        place,
         kind,
         layout,
         site,
         scenario,
-        id=f"{kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
+        id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
-    for layout, (kinds, sites) in LAYOUTS.items()
-    for kind in kinds
-    for site in sites
+    for place, kind, layout, site in SITES
     for scenario in (*SCENARIOS, dead_letters, api_reads_after_write)
     if applies(kind, site, scenario)
 ]
@@ -48,20 +59,20 @@ def deployed(tmp_path_factory):
     current = {}
     with ExitStack() as stack:
 
-        def deploy(kind, layout):
-            if (kind, layout) not in current:
+        def deploy(place, kind, layout):
+            if (place, kind, layout) not in current:
                 stack.close()
                 current.clear()
-                fleet = stack.enter_context(deployment(kind, tmp_path_factory.mktemp(layout.__name__)))
-                current[kind, layout] = fleet, layout(fleet)
-            return current[kind, layout]
+                fleet = stack.enter_context(place(kind, tmp_path_factory.mktemp(layout.__name__)))
+                current[place, kind, layout] = fleet, layout(fleet)
+            return current[place, kind, layout]
 
         yield deploy
 
 
-@pytest.mark.parametrize(("kind", "layout", "site", "scenario"), CELLS)
-def test_scenario_works_at_site(deployed, kind, layout, site, scenario):
-    fleet, sites = deployed(kind, layout)
+@pytest.mark.parametrize(("place", "kind", "layout", "site", "scenario"), CELLS)
+def test_scenario_works_at_site(deployed, place, kind, layout, site, scenario):
+    fleet, sites = deployed(place, kind, layout)
     try:
         run_at(sites[site], scenario)
     finally:

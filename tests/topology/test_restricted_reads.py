@@ -11,9 +11,10 @@ import pytest
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block
+from tests.kit.ports import free_ports
 from tests.kit.restricted_reads import DENIED, REVOKED, UNKNOWN, connect_reader, users
 from tests.kit.servers import ServerKind
-from tests.topology.layouts import IN_HUB_DOMAIN, addresses
+from tests.topology.layouts import IN_HUB_DOMAIN
 
 EXPORT = """imports: [
     { service: { account: APP, subject: "$JS.API.>" }, to: "APP.API.>" }
@@ -61,8 +62,9 @@ SITES = {
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
-    routes, gateways = addresses("n1", "n2", "n3"), addresses("n1", "n2", "n3", "far", "real")
-    (leaf_address,) = addresses("n3").values()
+    leaf_address, *free = (f"127.0.0.1:{port}" for port in free_ports(9))
+    routes = {name: free.pop() for name in ("n1", "n2", "n3")}
+    gateways = {name: free.pop() for name in (*routes, "far", "real")}
     urls = ", ".join(f"nats://{address}" for address in routes.values())
 
     def join(name, cluster="HUB"):

@@ -15,7 +15,7 @@ from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually_in_asyncio
 from tests.kit.jetstream import header_block
 from tests.kit.servers import ServerKind
-from tests.topology.layouts import Operator, addresses, remotes
+from tests.topology.layouts import Operator, remotes
 from tests.topology.sites import WAIT_S, Site, run_at
 from tests.topology.tracing_scenarios import TRACE_ONLY, collect, probe, steps, trace
 
@@ -292,7 +292,7 @@ def test_trace_crosses_to_and_from_nats_server(tmp_path, link, kind, ours_first)
 
     with deployment(OURS, tmp_path) as ours, deployment(REAL, tmp_path) as real:
         order = [(ours, "ours"), (real, "real")][:: 1 if ours_first else -1]
-        for (fleet, name), config in zip(order, link(*addresses("a", "b").values()), strict=True):
+        for (fleet, name), config in zip(order, link(*ours.addresses("a", "b").values()), strict=True):
             fleet.start(name, ACCOUNTS.replace("jetstream: enabled,", "") + config)
         run(scenario)
 
@@ -308,7 +308,7 @@ def test_routers_of_a_node_publish_one_event(tmp_path):
             assert sorted(step["cid"] for step in receivers(events)) == sorted(each.client_id for each in clients)
 
     with deployment(OURS, tmp_path) as fleet:
-        for name, config in zip("ab", route(*addresses("a", "b").values()), strict=True):
+        for name, config in zip("ab", route(*fleet.addresses("a", "b").values()), strict=True):
             fleet.start(name, ACCOUNTS + config + "fleet { routers: 3 }")
         run(scenario)
 
@@ -348,7 +348,7 @@ def test_identity_crosses_a_route_unseen_and_unforged(tmp_path, peer_is_ours):
         assert json.loads((await advisories.next_msg(WAIT_S)).data)["client"] == {"acc": "GUEST"}
 
     with deployment(OURS, tmp_path) as fleet, deployment(OURS if peer_is_ours else REAL, tmp_path) as peers:
-        first, second, third = route(*addresses("a", "b", "peer").values())
+        first, second, third = route(*fleet.addresses("a", "b", "peer").values())
         fleet.start("a", ACCOUNTS + first + fleet.jetstream("a"))
         fleet.start("b", ACCOUNTS + second + fleet.jetstream("b"))
         peers.start("peer", ACCOUNTS + third)
@@ -367,7 +367,7 @@ MALFORMED_BLOCKS = [
 
 async def test_malformed_headers_start_no_trace_on_a_later_server(fleet):
     """The first server finds no destination, and so checks no permission. Rewriting the block must not reveal one."""
-    first, second = route(*addresses("a", "b").values())
+    first, second = route(*fleet.addresses("a", "b").values())
     fleet.start("a", ACCOUNTS + first)
     fleet.start("b", ACCOUNTS + second)
     async with (

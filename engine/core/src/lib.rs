@@ -28,6 +28,7 @@ pub mod collections;
 pub mod connections;
 pub mod engine;
 pub mod imports;
+pub mod invariants;
 pub mod monitoring;
 pub mod mqtt;
 pub mod protocol;

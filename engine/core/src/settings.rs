@@ -1,5 +1,8 @@
 //! Global settings.
 
+/// The control line limit for servers, as a multiple of the client limit.
+const CONTROL_LINE_FACTOR: usize = 16;
+
 /// Global settings, which can be reloaded at run time.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -37,8 +40,18 @@ pub struct Settings {
     pub routes: bool,
     /// Propagate interest to gateways. Requires `routes`.
     pub gateways: bool,
+    /// Accounts are loaded on demand, so the control plane needs to know those that other servers use.
+    pub resolves_accounts: bool,
     /// Propagate interest to this node's other routers. Requires `routes`.
     pub siblings: bool,
+}
+
+impl Settings {
+    /// Maximum length of a control line's arguments between servers. Peers are assumed to have the same limit.
+    #[inline]
+    pub(crate) fn peer_control_line_max(&self) -> usize {
+        self.control_line_max.saturating_mul(CONTROL_LINE_FACTOR)
+    }
 }
 
 impl Default for Settings {
@@ -61,6 +74,7 @@ impl Default for Settings {
             conns_max: 65_536,
             routes: false,
             gateways: false,
+            resolves_accounts: false,
             siblings: false,
         }
     }

@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::{Mutex, MutexGuard};
 
+use natsfleet_core::connections::LinkActivity;
+
 /// Maximum number of chunks in one vectored write (`IOV_MAX`).
 pub const CHUNKS_MAX: usize = 1024;
 
@@ -231,6 +233,13 @@ impl IoVecs {
     }
 }
 
+/// Returns true if the peer has closed or reset the connection, even if some of its input is still unread.
+pub fn has_hung_up(fd: RawFd) -> bool {
+    let mut entry = libc::pollfd { fd, events: libc::POLLRDHUP, revents: 0 };
+    // SAFETY: `entry` lives for the whole call, and the count says that there is one.
+    unsafe { libc::poll(&mut entry, 1, 0) > 0 }
+}
+
 /// Shuts down the write side of a socket.
 pub fn shutdown_write(fd: RawFd) {
     // SAFETY: takes no pointers.
@@ -250,6 +259,27 @@ pub fn set_no_delay(fd: RawFd) {
             std::mem::size_of::<libc::c_int>() as libc::socklen_t,
         )
     };
+}
+
+/// Returns when bytes last moved on a socket, or `None` if the kernel keeps no TCP statistics for it.
+pub fn link_activity(fd: RawFd) -> Option<LinkActivity> {
+    // SAFETY: tcp_info has only integer fields.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = std::mem::size_of::<libc::tcp_info>() as libc::socklen_t;
+    let mut unsent: libc::c_int = 0;
+    // SAFETY: the kernel writes at most `length` bytes to `info` and one c_int to `unsent`, and both outlive the calls.
+    let failed = unsafe {
+        libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, std::ptr::from_mut(&mut info).cast(), &mut length) != 0
+            || libc::ioctl(fd, libc::SIOCOUTQNSD as _, &mut unsent) != 0
+    };
+    let to_ns = |ms: u32| u64::from(ms) * 1_000_000;
+    // A peer that has stopped reading still acknowledges probes, and one that is unreachable is still sent data.
+    let since_progress_ms = info.tcpi_last_data_sent.max(info.tcpi_last_ack_recv);
+    // A sandbox that emulates TCP may leave most fields at zero, which would make every link look alive.
+    (!failed && info.tcpi_rcv_mss != 0).then(|| LinkActivity {
+        since_input_ns: to_ns(info.tcpi_last_data_recv),
+        since_backlog_moved_ns: (unsent > 0).then(|| to_ns(since_progress_ms)),
+    })
 }
 
 /// Accepts a connection as a non-blocking, close-on-exec socket.

@@ -60,6 +60,7 @@ pub(crate) struct Limits {
     conns_max: u64,
     routes: bool,
     gateways: bool,
+    resolves_accounts: bool,
     siblings: bool,
 }
 
@@ -83,6 +84,7 @@ impl From<Limits> for Settings {
             conns_max: limits.conns_max,
             routes: limits.routes,
             gateways: limits.gateways,
+            resolves_accounts: limits.resolves_accounts,
             siblings: limits.siblings,
         }
     }
@@ -615,6 +617,11 @@ impl Engine {
     /// Returns each peer's certificate chain, leaf first.
     fn peer_certificates(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Vec<Vec<Vec<u8>>>> {
         self.query(py, move |event_loop| cids.iter().map(|&cid| event_loop.peer_certificates(cid)).collect())
+    }
+
+    /// Returns true if the connection is gone or its peer has hung up.
+    fn has_hung_up(&self, py: Python<'_>, cid: u64) -> PyResult<bool> {
+        self.query(py, move |event_loop| event_loop.has_hung_up(cid))
     }
 
     /// Returns each connection's subscription subjects, separated by spaces.

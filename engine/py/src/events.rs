@@ -154,6 +154,9 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
                 .into_any()
         }
         Event::Mqtt { cid, event } => crate::mqtt::event_to_python(py, cid, *event)?,
+        Event::UnknownAccount { name, paused_cid } => {
+            ("UnknownAccountUsed", bytes(&name), paused_cid).into_pyobject(py)?.into_any()
+        }
         Event::Interest { watch, interested } => ("InterestChanged", watch, interested).into_pyobject(py)?.into_any(),
         Event::SlowConsumer { cid, text } => ("SlowConsumer", cid, &*text).into_pyobject(py)?.into_any(),
         Event::Trace { cid, direction, line, body } => {

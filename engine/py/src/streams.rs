@@ -137,6 +137,11 @@ impl Streams {
         self.inner.led_totals(account)
     }
 
+    /// Returns for how long a slow or hung disk has been delaying the worker.
+    fn stalled_ns(&self) -> u64 {
+        self.inner.stalled_ns()
+    }
+
     /// Returns a descriptor that is readable while events are pending.
     fn events_fd(&self) -> RawFd {
         self.inner.events_fd()

@@ -125,8 +125,11 @@ impl TlsClient {
     }
 
     /// Starts a client session for a host name or IP address. The ClientHello is queued as output.
-    fn dial(&self, host: &str) -> PyResult<TlsSession> {
-        self.0.dial(host).map(|session| TlsSession { session: Some(session) }).map_err(session_error)
+    ///
+    /// The server's certificate may be for one of `other_names` instead.
+    #[pyo3(signature = (host, other_names = Vec::new()))]
+    fn dial(&self, host: &str, other_names: Vec<String>) -> PyResult<TlsSession> {
+        self.0.dial(host, &other_names).map(|session| TlsSession { session: Some(session) }).map_err(session_error)
     }
 }
 

@@ -177,6 +177,7 @@ impl Fuzzer {
                 self.handle(event);
             }
             self.read_all(&[]);
+            assert_eq!(self.engine.check_invariants(), Ok(()));
             if !is_busy && self.engine.next_due_ns().is_none_or(|due_ns| due_ns > self.now_ns) {
                 return;
             }

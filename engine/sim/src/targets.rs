@@ -19,6 +19,17 @@ use crate::output::parse_frames;
 /// Longer inputs only cost time.
 pub(crate) const INPUT_MAX: usize = 16 << 10;
 
+/// Splits an input at a marker. Unlike length prefixes, markers survive insertions and deletions.
+pub(crate) fn split_input<'a>(data: &'a [u8], marker: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+    let mut rest = Some(&data[..data.len().min(INPUT_MAX)]);
+    std::iter::from_fn(move || {
+        let data = rest?;
+        let end = data.windows(marker.len()).position(|window| window == marker);
+        rest = end.map(|end| &data[end + marker.len()..]);
+        Some(&data[..end.unwrap_or(data.len())])
+    })
+}
+
 /// Checks that the parser and engine treat client input the same whether it arrives at once or byte by byte.
 ///
 /// The first byte selects the CONNECT options.
@@ -153,7 +164,7 @@ struct Client {
 }
 
 /// Builds mutual imports between the two accounts, including service import cycles.
-fn imports(exporter: u32) -> Imports {
+pub(crate) fn imports(exporter: u32) -> Imports {
     let streams = [("a.*", "b.$1"), ("c", "a"), ("x.>", "x.>")];
     let services = [
         ("a", "b", ResponseType::Singleton),
@@ -342,6 +353,7 @@ impl FeedFuzzer {
     }
 
     fn check(&self) {
+        assert_eq!(self.engine.check_invariants(), Ok(()));
         for client in self.clients.iter().flatten() {
             let Some(conn) = self.engine.conn(client.slot) else { continue };
             assert!(conn.out().pending() <= PENDING_MAX + 100, "{} bytes pending", conn.out().pending());

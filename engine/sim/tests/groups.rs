@@ -32,6 +32,8 @@ const PINNED_REAL_STREAMS: [(u64, u32); 9] =
     [(3138, 3), (10_058, 3), (10_405, 5), (10_431, 5), (1732, 3), (1103, 5), (2757, 5), (2577, 3), (5849, 3)];
 /// Regression seeds for 1,000 steps: a former leader rejoins under a new peer ID, which must trigger an election.
 const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
+/// Regression seeds with operator actions: every attempt to recover loses a survey or a vote.
+const PINNED_OPERATOR: [u64; 1] = [1_756_130_198_910_296];
 const EXTRA_SEEDS: u64 = 300;
 const CONFIG: SimConfig = SimConfig {
     nodes: 5,
@@ -82,6 +84,11 @@ fn snapshot_survives_a_late_duplicate_of_its_first_chunk() {
 }
 
 #[test]
+fn checkpoint_of_a_stream_that_outlived_its_log_keeps_the_indexes_in_order() {
+    run_config(173, SimConfig { background_writes: true, ..CONFIG });
+}
+
+#[test]
 fn fixed_seed_range_passes() {
     // Fixed seeds keep this test stable; `make faults` explores new ones.
     let first = 1_000_000;
@@ -100,6 +107,13 @@ fn fixed_seed_range_passes() {
 fn simulation_is_deterministic() {
     for seed in 0..10 {
         assert_eq!(run_with_reads(seed, 3), run_with_reads(seed, 3));
+    }
+}
+
+#[test]
+fn recovery_completes_although_packets_are_lost() {
+    for seed in PINNED_OPERATOR {
+        simulate_operator(seed).unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 

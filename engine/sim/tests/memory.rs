@@ -1,40 +1,15 @@
 //! Checks that closed connections leak no memory.
-//!
-//! This test needs its own binary because it counts every allocation in the process.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicUsize, Ordering};
+mod heap;
 
 use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::protocol::ConnectOptions;
 
-static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
-
-struct CountingAllocator;
-
-// SAFETY: forwards every call unchanged to the system allocator and only counts bytes.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller upholds the `GlobalAlloc::alloc` contract.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller upholds the `GlobalAlloc::dealloc` contract.
-        unsafe { System.dealloc(memory, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;
-
 const CONNECTIONS: u64 = 500;
 /// Tables keep their size for the next connections, and some buffers are kept for reuse.
-const RETAINED_MAX: usize = 4 << 20;
+const RETAINED_MAX: isize = 4 << 20;
 
 /// Opens and closes connections that have subscriptions and unread output.
 fn churn_connections(engine: &mut Engine, first_cid: u64) {
@@ -76,11 +51,11 @@ fn closed_connections_do_not_leak() {
     let mut engine = Engine::new(Settings::default(), 1);
     engine.install_account(0, None);
     churn_connections(&mut engine, 1);
-    let before = ALLOCATED.load(Ordering::Relaxed);
+    let before = heap::allocated();
     assert!(before < RETAINED_MAX, "{before} bytes are held after the first generation");
     for generation in 1..10 {
         churn_connections(&mut engine, 1 + generation * CONNECTIONS);
-        let allocated = ALLOCATED.load(Ordering::Relaxed);
+        let allocated = heap::allocated();
         assert!(
             allocated <= before + before / 10,
             "{allocated} bytes are held after generation {generation}, {before} before"

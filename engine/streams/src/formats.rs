@@ -36,6 +36,8 @@ pub const WAL: Magic = Magic { bytes: b"nfwal 01", digits: 2 };
 pub const STATE: Magic = Magic { bytes: b"nfstate1", digits: 1 };
 /// A block of messages.
 pub const BLOCK: Magic = Magic { bytes: b"nfblock1", digits: 1 };
+/// The record of the files that a store must have.
+pub const MANIFEST: Magic = Magic { bytes: b"nfmanif1", digits: 1 };
 /// An authenticated encrypted file, which holds one of the above.
 pub const ENCRYPTED: Magic = Magic { bytes: b"nfaead01", digits: 2 };
 

@@ -7,6 +7,7 @@
 //!
 //! | Modules | Purpose |
 //! |---|---|
+//! | `repair` | replaces unreadable messages with copies from other replicas |
 //! | `stream` | the state machine that coordinates the parts below |
 //! | `backup` | backup archives |
 //! | `sourcing`, `dead_letters` | mirrors and sources; messages that consumers give up |
@@ -28,6 +29,7 @@ pub mod formats;
 mod publish;
 mod query;
 pub mod raft;
+pub mod repair;
 mod retention;
 mod schedule;
 mod sourcing;

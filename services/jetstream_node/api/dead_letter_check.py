@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.consumers.dead_letters import TARGET_KEY, check_target, invalid_setting, parse_target
+from services.jetstream_node.consumers.dead_letters import check_target, invalid_setting, parse_target
 from services.jetstream_node.meta.formats import require_format
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, TARGET_KEY, describe_new_unknown_key
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.staging import is_staged
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""
@@ -24,13 +26,17 @@ class DeadLetterCheck:
 
     async def check(self, account: Account, stream: Stream, config: ConsumerConfig) -> None:
         """Raise ApiError if the settings are invalid or cannot take effect."""
+        existing = stream.consumers.get(config.name)
+        if not is_staged(stream.config):  # a migration copies metadata as it is
+            kept = existing.config.metadata if existing else ()
+            if problem := describe_new_unknown_key(config.metadata, known=CONSUMER_KEYS, existing=kept):
+                raise invalid_setting(problem)
         name = parse_target(config, origin=stream.name)
         if name is None:
             return
         require_format(self._meta.machine, 2, "dead letters")
         if not self._has_system_account:
             raise invalid_setting("dead letters require a system account")
-        existing = stream.consumers.get(config.name)
         if existing is not None and existing.config.metadata.get(TARGET_KEY) == name:
             return  # an application that declares its consumer at start-up must not depend on the target
         if not self._standalone:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 import msgspec
 from msgspec.structs import asdict
 
@@ -32,6 +34,17 @@ class Fragment(msgspec.Struct, frozen=True):
     data: bytes
 
 
+_Message = TypeVar("_Message", ImportBatch, Fragment)
+
+
+def decode_import(data: bytes | bytearray, kind: type[_Message]) -> _Message:
+    """Decode MessagePack, or raise ApiError. The decoder skips an unknown field by recursion."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (ValueError, RecursionError) as error:
+        raise ApiError(ErrorCode.BAD_REQUEST, f"invalid import request: {error}") from None
+
+
 class ImportHandler:
     """Holds at most one incomplete batch per account."""
 
@@ -45,13 +58,10 @@ class ImportHandler:
         stream = request.stream()
         if not is_staged(stream.config):
             raise ApiError(ErrorCode.BAD_REQUEST, "only a stream that was created for a migration accepts imports")
-        try:
-            encoded = self._reassemble(request, msgspec.msgpack.decode(request.body, type=Fragment))
-            if encoded is None:
-                return {}
-            batch = msgspec.msgpack.decode(encoded, type=ImportBatch)
-        except msgspec.DecodeError as error:
-            raise ApiError(ErrorCode.BAD_REQUEST, f"invalid import request: {error}") from None
+        encoded = self._reassemble(request, decode_import(request.body, Fragment))
+        if encoded is None:
+            return {}
+        batch = decode_import(encoded, ImportBatch)
         loaded = await load_batch(self._store, stream, batch.entries, batch.remove)
         for name, state in batch.consumers.items():
             await self._store.execute(stream.group, build_set_state_command(name, state))

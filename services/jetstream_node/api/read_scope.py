@@ -5,25 +5,28 @@ The stream worker checks pulls and direct gets, and routers check deliveries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.consumers.dead_letters import TARGET_KEY
-from services.jetstream_node.consumers.filters import any_overlap
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.metadata_keys import TARGET_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
+from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import list_sources
-from services.shared.subjects.tokens import covers, matches, overlap
+from services.shared.subjects.tokens import covers, overlap
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 
 _HEADER: Final = b"\r\nNatsfleet-Reader: "
 _UNKNOWN: Final = "?"
 _ALL: Final = ">"
+_FULL_WILDCARD: Final = re.compile(r"(?<![^.])>(?![^.])")
 _FORBIDDEN: Final = 403
 _UNKNOWN_TEXT: Final = (
     "the account restricts stream reads, and the reader's subscribe permissions are unknown: it is connected to a "
@@ -53,7 +56,7 @@ class ReadScope:
     @property
     def is_unrestricted(self) -> bool:
         """Whether every subject may be read."""
-        return self._covers(_ALL)
+        return not self._find_exceeding([_ALL])
 
     def check_unrestricted(self, action: str) -> None:
         """Require the permission to subscribe to everything."""
@@ -61,20 +64,27 @@ class ReadScope:
 
     def check_stored(self, subjects: Iterable[str]) -> None:
         """Check the subjects of stored messages. The error does not reveal them."""
-        if self._sets and not all(self._holds(subject, allows=matches, denies=matches) for subject in subjects):
+        # In a stored subject `>` is a literal, which the same entries match as `*`.
+        literals = [_FULL_WILDCARD.sub("*", subject) for subject in subjects] if self._sets else []
+        if self._find_rejected(literals, deny_must_cover=True):
             raise self._build_error("the result includes a subject that the user may not subscribe to")
 
     def check_lookup(self, subject_filter: str) -> None:
         """Reject a filter that selects no readable subject, so that the answer does not reveal whether one exists."""
-        if not self._holds(subject_filter or _ALL, allows=overlap, denies=covers):
-            raise self._build_error(f"the user may not subscribe to {quote(subject_filter or _ALL)}")
+        wanted = subject_filter or _ALL
+        for each in self._sets:
+            if not any(overlap(entry, wanted) for entry in each.allow) or any(
+                covers(entry, wanted) for entry in each.deny
+            ):
+                raise self._build_error(f"the user may not subscribe to {quote(wanted)}")
 
     def check_consumer(self, config: ConsumerConfig, stream: StreamConfig) -> None:
         """Check a valid consumer configuration."""
         filters = config.filter_subjects or [config.filter_subject or _ALL]
         if TARGET_KEY in config.metadata:
             self._check_filters(filters, "the filter of a consumer with dead letters")
-        self._check_selection(filters, stream, "the consumer")
+        if self._find_unreadable_selections(self._find_exceeding(filters), stream):
+            raise self._build_selection_error("the consumer")
 
     def check_stream(self, config: StreamConfig, streams: Mapping[str, Stream]) -> None:
         """Check a valid configuration for a new stream, or for the one of that name in `streams`."""
@@ -86,47 +96,75 @@ class ReadScope:
             self._check_filters([config.subject_transform.src or _ALL], "the source of subject_transform")
         if config.republish is not None:
             self._check_filters([config.republish.src or _ALL], "the source of republish")
-        for source in list_sources(config):
-            self._check_source(source, None if source.is_external else streams.get(source.name))
+        self._check_sources(list_sources(config), streams)
 
-    def _check_source(self, source: StreamSource, origin: Stream | None) -> None:
-        label = f"the mirror or source {quote(source.name)}"
-        if source.consumer.name:
-            self.check_unrestricted(f"{label} with an existing consumer")
-        filters = [each.src or _ALL for each in source.subject_transforms] or [source.filter_subject or _ALL]
-        if origin is None or any(each.dest for each in source.subject_transforms):
-            self._check_filters(filters, label)
-        else:
-            self._check_selection(filters, origin.config, label)
+    def _check_sources(self, sources: Sequence[StreamSource], streams: Mapping[str, Stream]) -> None:
+        """Compare the filters of all sources at once, and report the first source that fails."""
+        exceeding = self._find_exceeding([_ALL, *(subject for source in sources for subject in _list_filters(source))])
+        by_origin = defaultdict[str, set[str]](set)
+        for source in sources:
+            if _copies_local_subjects(source, streams):
+                by_origin[source.name].update(exceeding.intersection(_list_filters(source)))
+        unreadable = {
+            name: self._find_unreadable_selections(filters, streams[name].config) for name, filters in by_origin.items()
+        }
+        for source in sources:
+            label = f"the mirror or source {quote(source.name)}"
+            if source.consumer.name:
+                self._reject_exceeding([_ALL], exceeding, f"{label} with an existing consumer")
+            if not _copies_local_subjects(source, streams):
+                self._reject_exceeding(_list_filters(source), exceeding, label)
+            elif not unreadable[source.name].isdisjoint(_list_filters(source)):
+                raise self._build_selection_error(label)
 
-    def _check_selection(self, filters: Sequence[str], stream: StreamConfig, action: str) -> None:
-        """Check the part of the stream's subjects that the filters select. Each message is checked again later."""
-        exceeding = [subject for subject in filters if not self._covers(subject)]
+    def _find_unreadable_selections(self, exceeding: Set[str], stream: StreamConfig) -> set[str]:
+        """Return the filters that select unreadable subjects of the stream. Each message is checked again later."""
         if not exceeding:
-            return
+            return set()
         has_other_subjects = stream.subject_transform is not None or bool(list_sources(stream))
         subjects = [_ALL] if has_other_subjects or self._is_unknown else stream.subjects
-        if any_overlap(exceeding, [subject for subject in subjects if not self._covers(subject)]):
-            raise self._build_error(f"{action} selects subjects that the user may not subscribe to; narrow its filter")
+        return _select(list(exceeding), list(self._find_exceeding(subjects)), covering=False)
 
-    def _check_filters(self, filters: Iterable[str], action: str) -> None:
+    def _check_filters(self, filters: Sequence[str], action: str) -> None:
+        self._reject_exceeding(filters, self._find_exceeding(filters), action)
+
+    def _reject_exceeding(self, filters: Iterable[str], exceeding: Set[str], action: str) -> None:
         for subject in filters:
-            if not self._covers(subject):
+            if subject in exceeding:
                 raise self._build_error(f"{action} needs permission to subscribe to all of {quote(subject)}")
 
-    def _covers(self, subject_filter: str) -> bool:
-        return self._holds(subject_filter, allows=covers, denies=overlap)
+    def _find_exceeding(self, filters: Sequence[str]) -> set[str]:
+        """Return the filters that match a subject which may not be read."""
+        return self._find_rejected(filters, deny_must_cover=False)
 
-    def _holds(self, subject: str, *, allows: Callable[[str, str], bool], denies: Callable[[str, str], bool]) -> bool:
-        return all(
-            any(allows(entry, subject) for entry in each.allow)
-            and not any(denies(entry, subject) for entry in each.deny)
-            for each in self._sets
-        )
+    def _find_rejected(self, subjects: Sequence[str], *, deny_must_cover: bool) -> set[str]:
+        rejected: set[str] = set()
+        for each in self._sets:
+            rejected |= set(subjects) - _select(subjects, each.allow, covering=True)
+            rejected |= _select(subjects, each.deny, covering=deny_must_cover)
+        return rejected
+
+    def _build_selection_error(self, action: str) -> ApiError:
+        return self._build_error(f"{action} selects subjects that the user may not subscribe to; narrow its filter")
 
     def _build_error(self, cause: str) -> ApiError:
         text = f"permissions violation: {_UNKNOWN_TEXT if self._is_unknown else cause}"
         return ApiError(ErrorCode.BAD_REQUEST, text, code=_FORBIDDEN)
+
+
+def _select(subjects: Sequence[str], entries: Sequence[str], *, covering: bool) -> set[str]:
+    """Return the subjects that one of `entries` overlaps with or, with `covering`, covers."""
+    return {subjects[index] for group in find_overlaps(entries, subjects, covering=covering) for index in group.right}
+
+
+def _list_filters(source: StreamSource) -> list[str]:
+    return [each.src or _ALL for each in source.subject_transforms] or [source.filter_subject or _ALL]
+
+
+def _copies_local_subjects(source: StreamSource, streams: Mapping[str, Stream]) -> bool:
+    """Return whether the source takes messages from a stream of the account and keeps their subjects."""
+    is_local = not source.is_external and source.name in streams
+    return is_local and not any(each.dest for each in source.subject_transforms)
 
 
 def _parse_set(text: str) -> _PermissionSet:

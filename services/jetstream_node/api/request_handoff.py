@@ -10,7 +10,6 @@ therefore sends a receipt, and no other node executes it.
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
@@ -18,6 +17,7 @@ from msgspec import Struct
 from services.jetstream_node.cluster.client_cluster import strip_gateway_prefix
 from services.jetstream_node.cluster.leaders import Transferee
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 RETENTION_NS: Final = 5_000_000_000
 """Matches the clients' request timeout of 5 s."""
@@ -127,10 +127,10 @@ def encode_handoff(transferee: Transferee, key: RequestKey) -> bytes:
 def decode_handoff(data: bytes) -> tuple[Transferee, RequestKey] | None:
     """Decode a handoff notice, or return None if it is malformed."""
     try:
-        match json.loads(data):
+        match parse_json(data):
             case [int(node_id), int(term), str(account), str(subject), str(reply)]:
                 return Transferee(node_id, term), RequestKey(account, subject, reply)
-    except ValueError:
+    except InvalidJsonError:
         pass
     return None
 
@@ -143,9 +143,9 @@ def encode_receipt(node_id: int, key: RequestKey) -> bytes:
 def decode_receipt(data: bytes, *, local_id: int) -> RequestKey | None:
     """Return the request that a receipt from another node names, or None for any other message."""
     try:
-        match json.loads(data):
+        match parse_json(data):
             case ["executed", int(node_id), str(account), str(subject), str(reply)] if node_id != local_id:
                 return RequestKey(account, subject, reply)
-    except ValueError:
+    except InvalidJsonError:
         pass
     return None

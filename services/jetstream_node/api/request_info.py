@@ -6,24 +6,21 @@ in the system account.
 
 from __future__ import annotations
 
-import json
 from typing import Final
 
-import msgspec
-
 from services.jetstream_node.streams.advisories import ClientInfo
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
 
 _NAME: Final = b"nats-request-info"
 _REQUESTER: Final = b"\r\nNatsfleet-Requester: "
-_decode_client: Final = msgspec.json.Decoder(ClientInfo).decode
 
 
 def parse_client(headers: bytes, *, account: str) -> ClientInfo:
     """Return the identity that the router appended to a request in `account`, or just the account if there is none."""
     _, found, value = headers.rpartition(_REQUESTER)
     try:
-        return _decode_client(value.partition(b"\r\n")[0]) if found else ClientInfo(acc=account)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        return decode_json(value.partition(b"\r\n")[0], ClientInfo) if found else ClientInfo(acc=account)
+    except InvalidJsonError:
         return ClientInfo(acc=account)
 
 
@@ -33,8 +30,8 @@ def parse_requester_account(headers: bytes) -> str:
         name, _, value = line.partition(b":")
         if name.strip().lower() == _NAME:
             try:
-                info = json.loads(value)
-            except ValueError:
+                info = parse_json(value)
+            except InvalidJsonError:
                 return ""
             return str(info.get("acc", "")) if isinstance(info, dict) else ""
     return ""

@@ -31,7 +31,7 @@ from services.jetstream_node.api.request_info import parse_requester_account
 from services.jetstream_node.api.responses import ResponseSender
 from services.jetstream_node.api.routing import RequestRouter, Route
 from services.jetstream_node.cluster.leaders import Transferee
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
@@ -39,6 +39,7 @@ from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.tags import REQUEST_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.streams import StreamWorker
+from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -187,6 +188,13 @@ class ApiServer:
 
     def _start(self, call: ApiCall) -> bool:
         """Answer a request, add it to a batch or start its task. Return whether a task was started."""
+        try:
+            return self._choose_path(call)
+        except Exception as error:
+            self._finish(call, self._reject(call, error))
+            return False
+
+    def _choose_path(self, call: ApiCall) -> bool:
         account, endpoint = call.account, call.endpoint
         if call.prepared is not None:
             self._answer(call, call.prepared)
@@ -258,12 +266,9 @@ class ApiServer:
         self.flush()
 
     def _reject(self, call: ApiCall, error: Exception) -> Response:
-        """Build the response for any exception, because a malformed request must not crash the role."""
-        if not isinstance(error, ApiError):
-            subject = call.event.subject.decode(errors="replace")
-            self._log.error(f"JetStream API request failed on {subject}: {type(error).__name__}: {error}")
-            error = ApiError(ErrorCode.STREAM_CREATE_FAILED, "internal error; see the server log")
-        return self._dispatcher.reject(call.account, call.endpoint, error)
+        """Build the response for any exception. This is the failure boundary of a request."""
+        failure = as_api_error(error, self._log, f"the JetStream API request {call.endpoint.pattern}")
+        return self._dispatcher.reject(call.account, call.endpoint, failure)
 
     def _finish(self, call: ApiCall, response: Response | None) -> None:
         self._queue(call).finish(size_bytes=len(call.event.data))
@@ -271,7 +276,10 @@ class ApiServer:
         if not self._in_flight:
             self._idle.set()
         if response is not None:
-            self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
+            try:
+                self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
+            except Exception as error:
+                report_internal_error(self._log, "a JetStream API response", error)
 
     async def _execute(self, call: ApiCall) -> Response | None:
         """Execute a request. Return None if this node should not respond."""
@@ -342,10 +350,11 @@ class ApiServer:
             self._nursery.start_soon(self._resume, call, transferee.term)
 
     async def _resume(self, call: ApiCall, term: int) -> None:
-        if await self._router.wait_elected(call.account, call.endpoint, call.args, term=term):
-            call.attempts = 0
-            self._admit(call)
-            self.flush()
-        else:
-            # Leadership has moved again. Keep the request in case it returns to this node.
-            self._defer(call, transferee=None)
+        with Boundary(self._log, "the handoff of a JetStream API request"):
+            if await self._router.wait_elected(call.account, call.endpoint, call.args, term=term):
+                call.attempts = 0
+                self._admit(call)
+                self.flush()
+            else:
+                # Leadership has moved again. Keep the request in case it returns to this node.
+                self._defer(call, transferee=None)

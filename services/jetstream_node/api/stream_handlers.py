@@ -18,7 +18,7 @@ from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode, decode_optional, from_json, is_empty
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamConsumerLimits
@@ -137,6 +137,7 @@ class StreamHandlers:
         if existing is not None and existing.config != config:
             raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
         if existing is None:
+            validation.check_metadata_keys(config)
             request.read_scope.check_stream(config, account.streams)
             self._check_new_stream(account, config)
         return _ValidCreate(config, existing)
@@ -171,7 +172,7 @@ class StreamHandlers:
             validation.check_subject_overlap(config, account.overlap_candidates(config))
             if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
                 results = await self._rpc.call_leader(stream.group, messages.GetConsumers())
-                _check_consumer_limits(from_json(results.configs, dict[str, ConsumerConfig]), config)
+                _check_consumer_limits(results.decode(), config)
             peers = self._assigner.plan_move(stream, config)
             await self._assigner.update(account, stream, config, now=request.now, peers=peers)
         return await self._assigner.fetch_info(stream, now=request.now, versions=True)
@@ -259,6 +260,8 @@ class StreamHandlers:
             raise ApiError(ErrorCode.BAD_REQUEST)
         stream, scope = request.stream(), request.read_scope
         scope.check_lookup(params.last_by_subj or params.next_by_subj)
+        if len(stream.assignment.hosts) > 1:
+            await self._store.confirm_leadership(stream.group)  # a deposed leader would return an old message
         view = await self._store.query(stream.group, params)
         scope.check_stored([view["message"]["subject"]])
         return {"message": view["message"]}

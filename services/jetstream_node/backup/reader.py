@@ -18,6 +18,7 @@ from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, de
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.engine.archives import FileStoreReader, Summary, summarize
 from services.shared.engine.layers import S2Error, S2Session
+from services.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -89,9 +90,9 @@ def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
             if entry.seq or not entry.name:
                 return Backup(bounds.last_seq, consumers, chain([bytes(buffer)], chunks))
             if entry.name == STATE:
-                bounds = msgspec.json.decode(entry.payload, type=StreamBounds)
+                bounds = decode_json(entry.payload, StreamBounds)
             elif entry.name.startswith(CONSUMERS):
-                consumers[entry.name.removeprefix(CONSUMERS)] = msgspec.json.decode(entry.payload, type=SavedConsumer)
+                consumers[entry.name.removeprefix(CONSUMERS)] = decode_json(entry.payload, SavedConsumer)
             else:
                 raise ValueError(f"the archive has an unknown entry {entry.name[:100]!r}")
             del buffer[: entry.size]
@@ -132,7 +133,7 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
             case ["msgs", name] if name.endswith(".blk"):
                 store.scan(content)
             case ["obs", name, "meta.inf"]:
-                configs[name] = msgspec.json.decode(content, type=JsonObject)
+                configs[name] = decode_json(content, JsonObject)
             case ["obs", name, "o.dat"]:
                 states[name] = decode_state_file(content)
     if configs.keys() != states.keys():

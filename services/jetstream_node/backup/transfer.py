@@ -14,7 +14,7 @@ from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumers import SavedConsumer, encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -27,6 +27,8 @@ from services.jetstream_node.transport.requester import NUID_CHARS, generate_tok
 from services.jetstream_node.transport.tags import BACKUP_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.layers import S2Session
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
@@ -50,6 +52,7 @@ class BackupTransfers:
         *,
         publisher: Publisher,
         interest: InterestWatches,
+        log: Logger,
         incarnation: int,
         spool_directory: str | None,
         max_payload: int,
@@ -57,6 +60,7 @@ class BackupTransfers:
         self._store = store
         self._publisher = publisher
         self._interest = interest
+        self._log = log
         self._spool_directory = spool_directory
         self._max_payload = max_payload
         self.incarnation = incarnation
@@ -76,6 +80,10 @@ class BackupTransfers:
         channel = self._active.get(token)
         if channel is not None:
             channel.send_nowait(event)
+
+    async def _run_transfer(self, transfer: Callable[[], Awaitable[None]]) -> None:
+        with Boundary(self._log, "a backup or restore"):
+            await transfer()
 
     # Backup.
 
@@ -103,7 +111,7 @@ class BackupTransfers:
             details = {"start": started_at, "end": rfc3339(time.time_ns()), **({"error": failure} if failure else {})}
             self._publisher.advise(account.number, backup_event("SNAPSHOT_COMPLETE", client, stream.name, **details))
 
-        self._nursery.start_soon(run_transfer)
+        self._nursery.start_soon(self._run_transfer, run_transfer)
 
     async def _wait_for_receiver(self, account: int, deliver: str) -> None:
         """Wait for a subscriber on `deliver`.
@@ -150,7 +158,8 @@ class BackupTransfers:
         except trio.TooSlowError:
             self._send_eof(account, deliver, b"NATS/1.0 408 No Flow Response\r\n\r\n")
             return "no flow response"
-        except ApiError as error:
+        except Exception as failure:
+            error = as_api_error(failure, self._log, "a backup")
             self._send_eof(account, deliver, f"NATS/1.0 500 {error}\r\n\r\n".encode())
             return str(error)
         finally:
@@ -195,7 +204,7 @@ class BackupTransfers:
             details = {"start": started_at, "end": rfc3339(time.time_ns()), "bytes": size}
             self._publisher.advise(account.number, backup_event("RESTORE_COMPLETE", client, name, **details))
 
-        self._nursery.start_soon(run_transfer)
+        self._nursery.start_soon(self._run_transfer, run_transfer)
         return subject
 
     async def _receive(
@@ -227,6 +236,10 @@ class BackupTransfers:
             text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"
             self._publisher.publish(account, event.reply, text.encode())
             return 0
+        except Exception as error:
+            report_internal_error(self._log, "a restore", error)
+            self._publisher.publish(account, event.reply, f"-ERR 'restore failed: {DESCRIPTION}'".encode())
+            return 0
         finally:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
@@ -246,7 +259,7 @@ class BackupTransfers:
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload)
                 await store(batch.entries)
-        except (ValueError, OSError, RecursionError) as error:
+        except (ValueError, OSError) as error:
             raise ApiError(ErrorCode.RESTORE_FAILED, f"restore failed: {error}") from None
         if backup.last_seq:
             await store(encode_entry("", b"", seq=backup.last_seq))

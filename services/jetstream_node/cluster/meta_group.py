@@ -81,8 +81,9 @@ class MetaGroup:
 
     async def run(self, listener: MetaGroupListener, standalone: bool) -> None:
         """Announce, bootstrap and admit peers until cancelled. A `standalone` node forms a group by itself."""
-        if standalone and not self._is_member:
+        if (standalone or self._file.is_alone) and not self._is_member:
             self._worker.create_meta()
+            self._is_member = True
         if standalone:
             self._worker.operate(Rescue(META, 1, RESCUE_NS))
         since, warned = trio.current_time(), ""
@@ -90,6 +91,8 @@ class MetaGroup:
             if not standalone:
                 self._update_identity()
             self._refresh()
+            if len(self._meta.machine.nodes) > 1:
+                self._set_alone(False)
             if not standalone:
                 await self._resolve_conflict(listener)
                 self._nodes.broadcast()
@@ -144,6 +147,7 @@ class MetaGroup:
                 for node_id in self._meta.machine.nodes
                 if self._nodes.local.has_gateway
             },
+            removed=dict(self._meta.machine.removed) if self._leaders.is_leader(META) else {},
             lacks_gateways=self._nodes.local.has_gateway
             and not all(node.has_gateway for node in self._nodes.online_nodes()),
         )
@@ -157,12 +161,21 @@ class MetaGroup:
             with suppress(OSError):  # disk full; the flag is derived again at the next start
                 file.save(file.vote)
         if file.meta_id == meta_identity.UNKNOWN:
-            has_bootstrapped = self._is_member and not file.vote.group_exists
+            has_bootstrapped = self._is_member and not file.vote.group_exists and len(self._meta.machine.nodes) <= 1
+            # Without a replica of the meta group, nothing shows that the streams on disk belong to the adopted one.
+            file.is_unverified |= bool(self._worker.groups) and not self._worker.has_meta_group
             self._adopt(
                 meta_identity.new_meta_id(os.urandom)
                 if has_bootstrapped
                 else meta_identity.choose_meta_id(self._nodes.online_nodes())
             )
+
+    def _set_alone(self, is_alone: bool) -> None:
+        """Persist whether this node may create the meta group again if it loses its WAL."""
+        if self._file.is_alone != is_alone:
+            self._file.is_alone = is_alone
+            with suppress(OSError):  # disk full; the next start derives it again
+                self._file.save(self._file.vote)
 
     def _adopt(self, meta_id: int) -> None:
         if meta_id != self._file.meta_id:
@@ -175,6 +188,16 @@ class MetaGroup:
             await self._rejoin(listener, "the meta group has recovered without entries that this node holds")
         elif meta_identity.must_yield(self._nodes.local, self._nodes.online_nodes()):
             await self._rejoin(listener, "this node's meta group has never held a stream and yields to another one")
+        elif meta_identity.has_missed_removal(
+            self._nodes.local, self._nodes.online_nodes(), self._meta.machine.removed
+        ):
+            # Its streams may have resumed without it. The next process opens none until it has caught up.
+            self._log.warn(
+                "Restarting JetStream to rejoin the meta group: this node was removed while it was unreachable"
+            )
+            self._worker.stop()
+            listener.restart()
+            await trio.sleep_forever()
         elif self._nodes.check_conflict():
             listener.on_conflict(bool(self._nodes.conflict))
 
@@ -214,6 +237,7 @@ class MetaGroup:
             )
         )
         self._nodes.broadcast()
+        self._set_alone(False)
         # A node that has only lost its `node.json` already holds a replica of that group.
         if self._is_member and not file.has_data:
             self._meta.abandon(reason)
@@ -228,6 +252,7 @@ class MetaGroup:
         """Drop the meta replica and exit. The restarted process joins as a new node and keeps its stream files."""
         report = self._log.error if self._file.has_data else self._log.warn
         report(f"Restarting JetStream to rejoin the meta group: {reason}")
+        self._set_alone(False)
         self._meta.abandon(reason)
         self._worker.operate(LeaveMeta())
         self._worker.stop()
@@ -285,9 +310,12 @@ class MetaGroup:
                 ):
                     if announcement.is_guest and not await self._accept_guests(announcement):
                         continue
+                    if announcement.node_id != self._leaders.local_id:
+                        self._set_alone(False)
                     await self._meta.commit(entries.PutNode(_build_record(announcement)))
             for node_id in machine.nodes.keys() - {self._leaders.local_id} if standalone else ():
                 await self._meta.commit(entries.RemoveNode(node_id))
+            self._set_alone(machine.nodes.keys() == {self._leaders.local_id})
             if not self._proposed_index:
                 await listener.on_elected()
             if machine.membership_index > self._proposed_index:

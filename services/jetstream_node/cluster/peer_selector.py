@@ -116,6 +116,7 @@ class PeerSelector:
             cluster=self._nodes.cluster_of(node_id),
             tags=node.tags,
             is_online=self._nodes.is_online(node_id),
+            is_stalled=any(each.is_stalled for each in self._nodes.online_nodes() if each.node_id == node_id),
             streams=load.streams,
             memory_bytes=node.memory_bytes - load.memory_bytes,
             file_bytes=node.file_bytes - load.file_bytes,

@@ -20,6 +20,7 @@ from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.operations import AwaitUsage, SetRemoteUsage, StreamUsage
+from services.shared.wire.untrusted_json import decode_json
 
 REPORT_INTERVAL_S: Final = 0.02
 """The minimum time between reports. It bounds how far an account can exceed a limit."""
@@ -43,9 +44,6 @@ class _Resend(Struct, frozen=True, tag="resend"):
     """Asks one node, or all if `node` is 0, for all the sizes that it reports."""
 
     node: int = 0
-
-
-_DECODER: Final[msgspec.json.Decoder[_Report | _Resend]] = msgspec.json.Decoder(_Report | _Resend)
 
 
 class UsageExchange:
@@ -124,7 +122,7 @@ class UsageExchange:
     def on_message(self, event: Delivery) -> None:
         """Handle the report or request in a delivery."""
         try:
-            message = _DECODER.decode(event.payload)
+            message = decode_json(event.payload, _Report | _Resend)
         except ValueError:
             return  # a message of a later build
         match message:

@@ -7,12 +7,11 @@ from typing import Final
 from services.jetstream_node.schema.config import NAME_CHARS_MAX, is_valid_name
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.metadata_keys import CAUSES_KEY, TARGET_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 
-TARGET_KEY: Final = "natsfleet.dead_letter.stream"
-CAUSES_KEY: Final = "natsfleet.dead_letter.on"
 CAUSES: Final = ("max_deliver", "terminated")
 
 
@@ -23,9 +22,6 @@ def invalid_setting(text: str) -> ApiError:
 
 def parse_target(config: ConsumerConfig, *, origin: str) -> str | None:
     """Return the name of the dead letter stream, if any. Raise ApiError if the settings are invalid."""
-    for key in config.metadata:
-        if key.strip().lower().startswith("natsfleet.") and key not in (TARGET_KEY, CAUSES_KEY):
-            raise invalid_setting(f"unknown key {quote(key)}; the known keys are {TARGET_KEY} and {CAUSES_KEY}")
     target, causes = config.metadata.get(TARGET_KEY), config.metadata.get(CAUSES_KEY)
     if target is None:
         if causes is not None:

@@ -63,29 +63,6 @@ def has_redundant_filter(filters: Sequence[str]) -> bool:
     return False
 
 
-def any_overlap(filters: Iterable[str], others: Iterable[str]) -> bool:
-    """Return whether a subject matches both one of `filters` and one of `others`. All must be valid."""
-    left, right = tokenize(filters), tokenize(others)
-    limit = WorkLimit(sum(map(len, left + right)))
-    stack = [(left, right, 0)]
-    while stack:
-        left, right, depth = stack.pop()
-        if not left or not right:
-            continue
-        limit.spend(GROUP_STEPS + len(left) + len(right))
-        lefts, rights = split_by_token(left, depth), split_by_token(right, depth)
-        if all((lefts.pop(END, None), rights.pop(END, None))):
-            return True
-        if (">" in lefts and rights) or (">" in rights and lefts):
-            return True
-        if "*" in lefts:
-            stack.append((lefts.pop("*"), _without(right, depth, (END,)), depth + 1))
-        if "*" in rights:
-            stack.append((_without(left, depth, (END, "*")), rights["*"], depth + 1))
-        stack += ((group, rights[token], depth + 1) for token, group in lefts.items() if token in rights)
-    return False
-
-
 def tokenize(filters: Iterable[str]) -> Group:
     """Split each filter into its tokens."""
     return [[*subject.split("."), END] for subject in filters]

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
-import msgspec
-from msgspec import Struct, field
+from msgspec import Meta, Struct, field
 
 from services.jetstream_node.schema.encoding import to_json
 from services.shared.engine.streams import PeerId
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _NODE_ID_BYTES: Final = 4
+
+# Peers pass these numbers to the engine and store them in the meta log.
+_Uint32: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 32)]
+_Uint63: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class Announcement(Struct, frozen=True, kw_only=True):
@@ -24,36 +28,40 @@ class Announcement(Struct, frozen=True, kw_only=True):
     `has_data` is true once that group has held a stream.
     """
 
-    node_id: int = field(name="number")
-    storage_epoch: int = field(name="life")
-    incarnation: int = field(name="start")
+    node_id: _Uint32 = field(name="number")
+    storage_epoch: _Uint32 = field(name="life")
+    incarnation: _Uint63 = field(name="start")
     name: str
     server_id: str
     cluster: str
     domain: str
     tags: tuple[str, ...] = ()
-    memory_bytes: int
-    file_bytes: int
-    voted_for: int = field(default=0, name="follows")
+    memory_bytes: _Uint63
+    file_bytes: _Uint63
+    voted_for: _Uint32 = field(default=0, name="follows")
     is_member: bool = field(default=False, name="knows")
-    leader: int = 0
+    leader: _Uint32 = 0
     is_leaving: bool = field(default=False, name="leaves")
-    meta_id: int = 0
+    meta_id: _Uint63 = 0
     has_data: bool = False
     protocol: int = CLUSTER_PROTOCOL
-    store_format_max: int = 1
-    store_format: int = 0
+    store_format_max: _Uint32 = 1
+    store_format: _Uint32 = 0
     """The meta group's format, or 0 while this node does not know it."""
     guest_of: str = ""
     """The cluster whose meta group this node has joined, unless that is its own."""
     has_gateway: bool = False
     lacks_gateways: bool = False
     """Another node of this cluster cannot exchange JetStream traffic with other clusters."""
-    members: dict[int, str] = {}
+    members: dict[_Uint32, str] = {}
     """The cluster of each node ID in the meta state. A gateway rejects a duplicate name, so that node may be unheard."""
+    removed: dict[_Uint32, _Uint63] = {}
+    """From the meta leader: the incarnation of each removed node. One that was unreachable learns of its removal here."""
     max_ha_assets: int = 0
     disconnected_accounts: tuple[str, ...] = ()
     """Accounts whose stream leaders should be elsewhere (`jetstream_cluster_migrate`)."""
+    is_stalled: bool = False
+    """The node's disk is slow or hung, so leaders and readers should be elsewhere."""
 
     @property
     def home(self) -> str:
@@ -81,8 +89,8 @@ def decode_announcement(data: bytes) -> Announcement | None:
     Unknown fields and missing optional fields are tolerated, for rolling upgrades.
     """
     try:
-        announcement = msgspec.json.decode(data, type=Announcement)
-    except (ValueError, RecursionError):
+        announcement = decode_json(data, Announcement)
+    except InvalidJsonError:
         return None
     return announcement if announcement.node_id > 0 else None
 

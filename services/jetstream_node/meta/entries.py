@@ -80,7 +80,7 @@ class PutNode(Struct, frozen=True, tag="node"):
 
 
 class RemoveNode(Struct, frozen=True, tag="remove_node"):
-    """Remove a node. It can rejoin after a restart."""
+    """Remove a node. It can rejoin after a restart, and restarts by itself if it has missed this entry."""
 
     node_id: int = field(name="number")
 

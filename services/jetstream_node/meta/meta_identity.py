@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from services.jetstream_node.meta.announcement import Announcement
@@ -33,6 +33,19 @@ def must_yield(local: Announcement, online: list[Announcement]) -> bool:
     """Return whether this node must leave its unused meta group for another. `online` includes this node."""
     has_data = any(node.has_data for node in online if node.meta_id == local.meta_id)
     return not has_data and not are_compatible(local.meta_id, choose_meta_id(online))
+
+
+def has_missed_removal(local: Announcement, online: Iterable[Announcement], removed: Mapping[int, int]) -> bool:
+    """Return whether the meta group has removed this process without its knowledge. `removed` is the local meta state's.
+
+    A node that follows the announcing leader is about to apply the entry.
+    """
+    return removed.get(local.node_id) != local.incarnation and any(
+        node.removed.get(local.node_id) == local.incarnation
+        and node.meta_id == local.meta_id
+        and node.node_id != local.leader
+        for node in online
+    )
 
 
 def describe_conflict(online: list[Announcement]) -> str:

@@ -30,6 +30,8 @@ class Candidate(Struct, frozen=True, kw_only=True):
     file_bytes: int
     is_at_ha_limit: bool = False
     """It holds as many other replicated streams as `max_ha_assets` allows."""
+    is_stalled: bool = False
+    """Its disk is slow or hung."""
     waived_tags: Collection[str] = ()
 
 
@@ -128,14 +130,15 @@ def _available_bytes(candidate: Candidate, config: StreamConfig) -> int:
 
 def _rank(
     candidate: Candidate, config: StreamConfig, current_peers: Sequence[int]
-) -> tuple[bool, int, bool, int, int, int]:
-    """Return the sort key: online current peers first, then online nodes, fewest streams and most free space."""
+) -> tuple[bool, int, bool, bool, int, int, int]:
+    """Return the sort key: online current peers, then online nodes, working disks, fewest streams and most space."""
     stays = candidate.is_online and candidate.node_id in current_peers
     position = current_peers.index(candidate.node_id) if stays else 0
     return (
         not stays,
         position,
         not candidate.is_online,
+        candidate.is_stalled,
         candidate.streams,
         -_available_bytes(candidate, config),
         candidate.node_id,

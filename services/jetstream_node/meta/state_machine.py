@@ -217,10 +217,14 @@ class MetaStateMachine:
 
     def restore(self, text: str) -> int:
         """Replace the state with a snapshot and return its version. Raise ValueError if that is unsupported."""
-        state = json.loads(text)
-        if state["version"] not in VERSIONS:
+        try:
+            state = json.loads(text)
+            version = state["version"]
+        except (KeyError, TypeError, RecursionError):
+            raise ValueError("the meta state is malformed") from None
+        if version not in VERSIONS:
             raise ValueError(
-                f"the meta state has format version {state['version']}, "
+                f"the meta state has format version {version}, "
                 f"but this release reads only up to {max(VERSIONS)}; run the release that wrote it"
             )
         snapshot = from_json(state, _Snapshot)

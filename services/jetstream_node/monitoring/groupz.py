@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.monitoring.health import HealthMonitor
+from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.queries import RaftStatus
@@ -60,11 +62,20 @@ class GroupReporter:
         self._nodes = nodes
         self._leaders = leaders
         self._health = health
+        self._status = _Status({}, Disk(), ReadCounters())
+        self._encryption = Encryption()
 
     async def report(self, options: GroupzOptions) -> JetStreamReport:
         """Collect the current state."""
         health = await self._health.state(with_replicas=True)
-        status = msgspec.convert(await self._store.operate(Status()), _Status, str_keys=True)
+        consumers: list[ConsumerStatus] = []
+        try:
+            consumers = await self._health.unless_blocked(partial(self._query_worker, options))
+        except WorkerBlockedError as error:
+            # The counters stay as they were last seen. The Raft state is unknown.
+            self._status = replace(self._status, groups={})
+            health = replace(health, meta=str(error), streams=dict.fromkeys(self._machine.by_group, str(error)))
+        status = self._status
         local_id, name_of = self._leaders.local_id, self._nodes.name_of
         members = sorted(map(name_of, {*self._machine.nodes, local_id}))
         replica = self._replica(status.groups.get(META), health.meta)
@@ -96,10 +107,16 @@ class GroupReporter:
             elections=self._leaders.elections_won,
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,
-            encryption=msgspec.convert(await self._store.operate(EncryptionStatus()), Encryption),
+            encryption=self._encryption,
             process=msgspec.convert(own_usage(), Process | None, from_attributes=True),
-            consumers=await self._consumers(options),
+            consumers=consumers,
         )
+
+    async def _query_worker(self, options: GroupzOptions) -> list[ConsumerStatus]:
+        """Refresh the status, and return the requested consumers."""
+        self._status = msgspec.convert(await self._store.operate(Status()), _Status, str_keys=True)
+        self._encryption = msgspec.convert(await self._store.operate(EncryptionStatus()), Encryption)
+        return await self._consumers(options)
 
     def _replica(self, status: RaftStatus | None, problem: str) -> Replica:
         if status is None:

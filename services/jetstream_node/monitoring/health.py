@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.monitoring.healthz import NodeHealth
+from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.storage.worker_client import WorkerClient
@@ -15,12 +20,26 @@ from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.engine.operations import Inspect
 from services.shared.engine.streams import META
 
+BLOCKED_S: Final = 5.0
+"""Monitoring pages stop waiting for a stream worker that has been stalled for this long."""
+ANSWER_S: Final = 0.25
+"""A worker that is merely waiting for a background write answers within this time."""
+
+T = TypeVar("T")
+
 _REASONS: Final = {
     "no_leader": "it has no leader",
     "not_voter": "this replica is not a voter yet",
     "behind": "this replica is catching up",
-    "damaged": "this replica is damaged and is waiting to be rebuilt",
+    "damaged": "this replica is damaged and is waiting to be repaired",
+    "read_errors": "this replica cannot read its files",
+    "stopped": "this replica has stopped at a committed entry that it cannot apply",
+    "unwritable": "this replica cannot write its files",
 }
+
+
+class WorkerBlockedError(Exception):
+    """The stream worker does not answer, probably because it is blocked on its disk."""
 
 
 async def find_unhealthy(store: StreamStore) -> dict[int, str]:
@@ -55,7 +74,7 @@ class HealthMonitor:
     async def state(self, *, with_replicas: bool) -> NodeHealth:
         """Return the node's health.
 
-        Only `with_replicas` queries the stream worker, which may be blocked on disk I/O.
+        Only `with_replicas` queries the stream worker. If that is blocked on disk I/O, the stall is the answer.
         """
         if not with_replicas or self.defers_to_hub:
             return NodeHealth(is_lame_duck=self._router.info.lame_duck)
@@ -65,7 +84,12 @@ class HealthMonitor:
             stream.assignment for _, stream in self._registry.by_group.values() if local_id in stream.assignment.peers
         ]
         faults = {assignment.group: self._reconciler.unavailable_reason(assignment) for assignment in assignments}
-        unhealthy = await find_unhealthy(self._store)
+        try:
+            if stall := describe_stall(self._store.stalled_s()):
+                raise WorkerBlockedError(stall)
+            unhealthy = await self.unless_blocked(partial(find_unhealthy, self._store), after_s=STALL_S)
+        except WorkerBlockedError as error:
+            return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure or str(error))
         meta = self._nodes.conflict
         if not meta and (unhealthy.get(META) == "no_leader" or not self._reaches_meta_leader()):
             meta = "JetStream has not established contact with a meta leader"
@@ -77,6 +101,29 @@ class HealthMonitor:
         return NodeHealth(
             is_lame_duck=self._router.info.lame_duck, storage=self._store.failure, meta=meta, streams=streams
         )
+
+    async def unless_blocked(self, query: Callable[[], Awaitable[T]], *, after_s: float = BLOCKED_S) -> T:
+        """Run a query of the stream worker. Raise WorkerBlockedError if it waits while a stall has lasted `after_s`."""
+
+        scope = trio.CancelScope()
+
+        async def watch() -> None:
+            await trio.sleep(ANSWER_S)
+            while (stalled_s := self._store.stalled_s()) < after_s:
+                await trio.sleep(after_s - stalled_s)
+            scope.cancel()
+
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch)
+                with scope:
+                    result = await query()
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise group.exceptions[0] from None  # only the query can fail
+        if scope.cancelled_caught:
+            raise WorkerBlockedError(describe_stall(max(self._store.stalled_s(), after_s)))
+        return result
 
     def _reaches_meta_leader(self) -> bool:
         """Return whether requests from this node's clients can reach a meta leader."""

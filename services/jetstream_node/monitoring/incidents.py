@@ -1,4 +1,4 @@
-"""Logs, advisories and counters for lost quorums, recoveries and quarantined files."""
+"""Logs, advisories and counters for lost quorums, recoveries, damage and quarantined files."""
 
 from __future__ import annotations
 
@@ -45,11 +45,17 @@ class IncidentReporter:
         self._log = log
         self._leaderless: dict[int, int] = {}
         self._recoveries = 0
+        self._repaired_messages = 0
+        self._lost_messages = 0
+        self._damaged_replicas = 0
 
     def counters(self, store_directory: str) -> dict[str, int]:
         """Return the nonzero incident counters for `/jsz` and metrics."""
         counts = {
             "recoveries": self._recoveries,
+            "repaired_messages": self._repaired_messages,
+            "lost_messages": self._lost_messages,
+            "damaged_replicas": self._damaged_replicas,
             "quarantined": len(list_quarantined(store_directory)),
             "groups_without_quorum": sum(checks >= STALLED_CHECKS for checks in self._leaderless.values()),
         }
@@ -59,9 +65,9 @@ class IncidentReporter:
         """Poll for groups that have lost their quorum and report each loss once."""
         while True:
             await trio.sleep(CHECK_INTERVAL_S)
-            leaderless = [
-                group for group, reason in (await find_unhealthy(self._store)).items() if reason == "no_leader"
-            ]
+            unhealthy = await find_unhealthy(self._store)
+            self._damaged_replicas = sum(reason in ("damaged", "read_errors") for reason in unhealthy.values())
+            leaderless = [group for group, reason in unhealthy.items() if reason == "no_leader"]
             self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
             for group in leaderless:
                 if self._leaderless[group] == STALLED_CHECKS:
@@ -79,21 +85,44 @@ class IncidentReporter:
             self._advise(account.number, advisories.leader_changed(account.name, stream.name, cluster))
 
     def report(self, group: int, incident: Incident) -> None:
-        """Log an incident, and publish an advisory if it is a recovery."""
+        """Log an incident, and publish an advisory if it is a recovery or a loss."""
         name = self._name(group)
         match incident.what:
             case "quarantined":
                 subject = "the WAL" if group == META else name
                 self._log.error(f"JetStream quarantined files of {subject} in {incident.path}: {incident.reason}")
+            case "damage_found":
+                self._log.error(f"JetStream found a fault in the files of {name}: {incident.reason}")
+            case "repaired":
+                self._repaired_messages += incident.messages
+                self._log.warn(f"JetStream repaired {incident.path} of {name}: {incident.messages} message(s) replaced")
+            case "lost":
+                self._report_loss(group, incident)
             case "replicas_differ":
                 self._log.error(
                     f"JetStream replicas of {name} differ at entry {incident.index}, and no majority agrees"
+                )
+            case "stopped":
+                self._log.error(
+                    f"JetStream stopped its replica of {name}, which cannot apply entry {incident.index}: "
+                    f"{incident.reason}. Run the release of the other nodes, or the one that wrote the store"
                 )
             case "recovered":
                 self._recoveries += 1
                 source = f"the best remaining copy, at entry {incident.last}" if incident.last else "an empty copy"
                 self._log.error(f"JetStream {name} lost its quorum and resumes from {source}; later writes may be lost")
                 self._advise_recovery(group, incident.last)
+
+    def _report_loss(self, group: int, incident: Incident) -> None:
+        self._lost_messages += incident.messages
+        self._log.error(
+            f"JetStream {self._name(group)} lost {incident.messages} message(s) that no replica can read, "
+            f"from sequence {incident.ranges[0].first} to {incident.ranges[-1].last}"
+        )
+        if incident.is_leader and group in self._registry.by_group:
+            account, stream = self._registry.by_group[group]
+            lost = advisories.messages_lost(account.name, stream.name, count=incident.messages, ranges=incident.ranges)
+            self._advise(account.number, lost)
 
     def _advise_recovery(self, group: int, last: int) -> None:
         server = self._nodes.local.name

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
@@ -18,6 +18,7 @@ from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.streams import META
 from services.shared.system.requests import Endpoint, EndpointError
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _ACCOUNT_TOKEN: Final = 3
 
@@ -52,7 +53,7 @@ class MonitoringPages:
         }
 
     async def prepare(self, name: str, subject: str, body: bytes, *, server_id: str) -> Endpoint:
-        """Collect the data that an endpoint needs and return its synchronous handler."""
+        """Collect the data that an endpoint needs and return its synchronous handler. Raise WorkerBlockedError."""
         if name == "HEALTHZ":
             health = await self._health.state(with_replicas=not _is_probe(body))
             return Endpoint(
@@ -65,6 +66,9 @@ class MonitoringPages:
                 kind="HealthzEventOptions",
                 field_types=healthz.FIELDS,
             )
+        return await self._health.unless_blocked(partial(self._prepare_report, name, subject, body, server_id))
+
+    async def _prepare_report(self, name: str, subject: str, body: bytes, server_id: str) -> Endpoint:
         if name == "RAFTZ":
             context, groups = self._collector.context, await self._collector.groups()
             return Endpoint(
@@ -112,6 +116,6 @@ class MonitoringPages:
 
 
 def _is_probe(body: bytes) -> bool:
-    with suppress(ValueError, AttributeError, RecursionError):  # the endpoint rejects a malformed body
-        return healthz.is_local(json.loads(body))
+    with suppress(InvalidJsonError):  # the endpoint rejects a malformed body
+        return healthz.is_local(decode_json(body, JsonObject))
     return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api.maintenance import Maintenance, MaintenanceRequest
 from services.jetstream_node.monitoring.groupz import GroupReporter, GroupzOptions
+from services.jetstream_node.monitoring.health import WorkerBlockedError
 from services.jetstream_node.monitoring.pages import MonitoringPages
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.events import Delivery
@@ -22,8 +24,11 @@ from services.shared.system.encoding import encode_response
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
 from services.shared.system.requests import SystemServices, server_subjects
 from services.shared.system.server_info import ServerInfo
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
+from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STATS_INTERVAL_S: Final = 1.0
 """Interval between statistics updates to the routers."""
@@ -45,8 +50,10 @@ class SystemEndpoints:
         reporter: GroupReporter,
         maintenance: Maintenance,
         *,
+        log: Logger,
         collect_counts: Callable[[], None],
     ) -> None:
+        self._log = log
         self._collect_counts = collect_counts
         self._engine = engine
         self._system = system
@@ -87,6 +94,17 @@ class SystemEndpoints:
             self._nursery.start_soon(self._handle, event)
 
     async def _handle(self, event: Delivery) -> None:
+        def fail(description: str = DESCRIPTION, code: int = HTTPStatus.INTERNAL_SERVER_ERROR) -> None:
+            response = self._services.status_response(description, code=code)
+            self._engine.publish([(event.account, event.reply, b"", 0, response)])
+
+        with Boundary(self._log, "a JetStream system request", on_failure=fail):
+            try:
+                await self._respond(event)
+            except WorkerBlockedError as error:
+                fail(str(error), HTTPStatus.SERVICE_UNAVAILABLE)
+
+    async def _respond(self, event: Delivery) -> None:
         tag, account, subject, reply = event.tag, event.account, event.subject, event.reply
         headers, body = event.headers, event.payload
         name = self._subjects[tag][1]
@@ -107,11 +125,9 @@ class SystemEndpoints:
     async def _handle_fleet_endpoint(self, name: str, body: bytes) -> bytes:
         try:
             if name == "MAINTENANCE":
-                return self._services.data_response(
-                    await self._maintenance.run(msgspec.json.decode(body, type=MaintenanceRequest))
-                )
-            report = await self._reporter.report(msgspec.json.decode(body, type=GroupzOptions))
-        except (ApiError, ValueError, RecursionError) as error:
+                return self._services.data_response(await self._maintenance.run(decode_json(body, MaintenanceRequest)))
+            report = await self._reporter.report(decode_json(body, GroupzOptions))
+        except (ApiError, InvalidJsonError) as error:
             return self._services.status_response(str(error))
         return self._services.data_response(msgspec.to_builtins(report))
 

@@ -16,6 +16,8 @@ from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.jetstream_node.streams.subjects import Subscription, api_prefixes
 from services.shared.engine.streams import DIRECT_GET, GROUP_BITS
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
 
 QUEUE: Final = "_sys_"
 CAUGHT_UP_LAG: Final = 10
@@ -40,7 +42,8 @@ class _Reader:
 class DirectGetSubscriptions:
     """Keeps the direct get subscriptions in line with the replicas and their configuration."""
 
-    def __init__(self, store: StreamStore, registry: Registry, *, domain: str) -> None:
+    def __init__(self, store: StreamStore, registry: Registry, *, domain: str, log: Logger) -> None:
+        self._log = log
         self._store = store
         self._registry = registry
         self._domain = domain
@@ -50,7 +53,8 @@ class DirectGetSubscriptions:
         """Let a replica answer as far as its stream's current configuration allows."""
         reader = self._readers.setdefault(group, _Reader())
         reader.is_leader = is_leader
-        self._resubscribe(group, reader)
+        with Boundary(self._log, "the direct gets of a stream"):
+            self._resubscribe(group, reader)
         if not reader.is_polled and self._awaits_catch_up(group, reader):
             reader.is_polled = True
             nursery.start_soon(self._poll_mirror, group, reader)
@@ -95,12 +99,14 @@ class DirectGetSubscriptions:
         while self._awaits_catch_up(group, reader):
             await trio.sleep(delay_s)
             delay_s = min(2 * delay_s, POLL_MAX_S)
-            with suppress(ApiError):  # removed concurrently
+            # An ApiError means that the stream was removed concurrently.
+            with Boundary(self._log, "the direct gets of a stream"), suppress(ApiError):
                 views = (await self._store.query(group, queries.Sources())).sources
                 reader.has_caught_up = any(view.seq and view.active >= 0 and view.lag < CAUGHT_UP_LAG for view in views)
         reader.is_polled = False
         if self._readers.get(group) is reader:
-            self._resubscribe(group, reader)
+            with Boundary(self._log, "the direct gets of a stream"):
+                self._resubscribe(group, reader)
 
 
 def _served_names(account: Account, config: StreamConfig, *, has_caught_up: bool) -> list[str]:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.replicas.batches import BATCH_SIZE, for_each_batch
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
@@ -28,6 +27,7 @@ from services.jetstream_node.streams.subjects import (
     iter_stream_subscriptions,
 )
 from services.shared.engine.streams import GROUP_BITS, PUBLISH
+from services.shared.process.batches import BATCH_SIZE, for_each_batch
 from services.shared.wire.jetstream_errors import ErrorCode
 
 

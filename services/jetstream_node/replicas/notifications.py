@@ -9,9 +9,11 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.sourcing.divergence import HistoryChange
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.streams.advisories import Notification, from_notification
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 
 
@@ -42,6 +44,10 @@ class NotificationHandler:
         account, stream = registered
         if notification.kind == "gap":
             self._source_links.on_gap(group, notification.source)
+            return
+        if notification.kind in ("origin_lost_tail", "origin_restored"):
+            change = HistoryChange(seq=notification.stream_seq, is_loss=notification.kind == "origin_lost_tail")
+            self._source_links.on_gap(group, notification.source, change)
             return
         if notification.kind == "source_looped":
             self._source_links.on_loop(group, notification.source)
@@ -75,5 +81,6 @@ class NotificationHandler:
                 self._log.warn(f"{letters}: {message} has reached the hop limit and stays in its stream")
 
     async def _delete_inactive(self, account: Account, stream: Stream, consumer: Consumer) -> None:
-        with suppress(ApiError):  # deleted concurrently, or leadership was lost
+        # An ApiError means that it was deleted concurrently, or that leadership was lost.
+        with Boundary(self._log, "the deletion of an inactive consumer"), suppress(ApiError):
             await self._lifecycle.delete_consumer(account, stream, consumer)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from contextlib import suppress
 from http import HTTPStatus
@@ -22,6 +23,7 @@ from services.jetstream_node.streams.registry import Account, Consumer, Registry
 from services.jetstream_node.streams.staging import engine_config
 from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.shared.engine.operations import Assign, Quarantine, epoch
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -71,11 +73,13 @@ class Reconciler:
         self._lifecycle = lifecycle
         self._leaders = leaders
         self._log = log
-        self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain)
+        self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain, log=log)
         self._is_stopping = False
         self._is_suspended = False
+        self._yielded: frozenset[int] = frozenset()
         self._replicas: dict[int, ReplicaState] = {}
         self._reconciling: set[int] = set()
+        self._unverified: set[int] = set()
         self._signals = GroupSignals()
         self._nursery: trio.Nursery | None = None
 
@@ -83,18 +87,22 @@ class Reconciler:
         self,
         coordinator: Coordinator,
         on_disk: Collection[int] = (),
+        is_unverified: bool = False,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """Reconcile the current assignments, then follow changes until cancelled.
 
         `on_disk` are the groups found at startup. Those that were deleted or moved away are removed; those that the
-        meta group has no record of are quarantined.
+        meta group has no record of are quarantined. So are the others if `is_unverified`: the node had lost its
+        identity, and cannot tell that this meta group's entries are about them.
         """
         self._coordinator = coordinator
         for group in on_disk:
             assignment = self._machine.by_group.get(group)
             if assignment is None or self._leaders.local_id not in assignment.hosts:
                 self._get_replica(group).on_disk = True
+                if is_unverified:
+                    self._unverified.add(group)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             for group in [*self._machine.by_group, *self._replicas]:
@@ -137,6 +145,16 @@ class Reconciler:
         for group, replica in self._replicas.items():
             self._update_direct_gets(group, replica)
 
+    def yield_groups(self, groups: frozenset[int]) -> None:
+        """Leave the publishes and direct gets of exactly these groups to other nodes, without the worker's help.
+
+        A blocked worker cannot report that it has lost its leaderships, and the messages for it would pile up.
+        """
+        changed, self._yielded = groups ^ self._yielded, groups
+        for group in changed & self._replicas.keys():
+            self._update_direct_gets(group, self._replicas[group])
+            (self._lifecycle.drain if group in groups else self._lifecycle.resume)(group)
+
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Record that a group led by this node has completed a membership change."""
         self._get_replica(group).completed_move = change_index
@@ -171,7 +189,7 @@ class Reconciler:
             self._lifecycle.drain(group)
             self._store.transfer(group, transferee)
             await self._leaders.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
-        if self._leaders.is_leader(group):
+        if self._leaders.is_leader(group) and group not in self._yielded:
             self._lifecycle.resume(group)
 
     async def wait_transferred(self, groups: Collection[int], *, timeout_s: float) -> None:
@@ -215,6 +233,13 @@ class Reconciler:
     async def wait_reconciled(self, group: int, *, timeout_s: float) -> None:
         """Wait until a stream has no pending steps."""
         await self._signals.wait_for(group, lambda: group not in self._reconciling, timeout_s=timeout_s)
+
+    async def wait_removed(self, groups: Collection[int]) -> None:
+        """Wait until those of `groups` that are not assigned to this node have been removed or quarantined."""
+        for group in groups:
+            assignment = self._machine.by_group.get(group)
+            if assignment is None or self._leaders.local_id not in assignment.hosts:
+                await self.wait_reconciled(group, timeout_s=math.inf)
 
     async def wait_serving(self, group: int, *, timeout_s: float) -> None:
         """Wait until this node serves the stream with its current configuration.
@@ -270,6 +295,7 @@ class Reconciler:
             self._nursery is not None
             and is_hosted
             and is_fit
+            and group not in self._yielded
             and not self._is_suspended
             and not self._is_disabled(group)
         ):
@@ -296,6 +322,9 @@ class Reconciler:
             except ApiError as error:
                 self._log.debug(f"JetStream: group {group}: {step.name} failed, retrying: {error}")
                 await trio.sleep(RETRY_S)
+            except Exception as error:
+                report_internal_error(self._log, f"the {step.name} step of a replica", error)
+                await trio.sleep(REOPEN_S)
             self._signals.notify(group)
         self._reconciling.discard(group)
         self._signals.notify(group)
@@ -326,6 +355,7 @@ class Reconciler:
             if reason:
                 await self._store.operate(Quarantine(group, reason))
             await self._store.remove(group)
+            self._unverified.discard(group)
             replica.on_disk = replica.is_open = replica.is_readable = False
             self._leaders.forget(group)
             return
@@ -354,14 +384,17 @@ class Reconciler:
 
     async def _quarantine_reason(self, group: int, assignment: StreamAssignment | None) -> str:
         """Return why a replica due for removal may hold the only copy of some messages, or an empty string."""
+        if group in self._unverified:
+            return "the node had lost its identity, and the meta group does not assign this stream to it"
         if assignment is None:
             return "" if self._machine.was_deleted(group) else "the meta group has no record of this stream"
         try:
             view = await self._store.raft_status(group)
+            is_assigned, last_term = view.is_assigned, view.last_term
         except ApiError:
-            return ""  # this node has no replica
+            is_assigned, last_term = True, 0  # the WAL has no replica, but files may have outlived it
         with suppress(ApiError):
-            if not view.is_assigned or epoch(await self._coordinator.leader_term(group)) == epoch(view.last_term):
+            if not is_assigned or epoch(await self._coordinator.leader_term(group)) == epoch(last_term):
                 return ""
         return "the stream may have resumed without this replica after a lost quorum"
 

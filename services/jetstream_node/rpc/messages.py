@@ -5,18 +5,22 @@ A request is one line of JSON, followed by binary data for `LoadMessages`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, TypeVar
 
 import msgspec
 from msgspec import Struct, field
 
-from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.schema.decoding import variant_from_json
+from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import from_json, variant_from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import Call, Inline, JsonObject
 from services.jetstream_node.storage.commands import LoadResult, RestoreCommand
 from services.shared.engine.stream_events import RequestFailure
+from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
 
@@ -46,6 +50,13 @@ class ConsumerConfigs(Struct, frozen=True):
     """Configurations by consumer name. Earlier builds require the fields with default values too."""
 
     configs: dict[str, JsonObject]
+
+    def decode(self) -> dict[str, ConsumerConfig]:
+        """Raise ApiError if a configuration is malformed."""
+        try:
+            return from_json(self.configs, dict[str, ConsumerConfig])
+        except ValueError as error:
+            raise ApiError(ErrorCode.UNAVAILABLE, f"the stream's leader sent a malformed consumer: {error}") from None
 
 
 class Committed(Struct, frozen=True):
@@ -141,6 +152,26 @@ def decode_call(call: object) -> Rpc[Any]:
     return decoded
 
 
-def decode_response(data: bytes) -> RpcResponse:
-    """Decode a response. Raise ValueError if it is malformed."""
-    return msgspec.json.decode(data, type=RpcResponse)
+def decode_peer_call(call: object) -> Rpc[Any]:
+    """Like `decode_call`, but also raise ApiError for a call that only the leader itself may make."""
+    decoded = decode_call(call)
+    if isinstance(decoded, Commit) and not _may_be_proposed_by_peer(decoded.entry):
+        raise ApiError(ErrorCode.BAD_REQUEST, f"a peer may not propose this {type(decoded.entry).__name__} entry")
+    return decoded
+
+
+def _may_be_proposed_by_peer(entry: MetaEntry) -> bool:
+    """Every node applies a committed entry unchecked, so a peer may send only those that need no validation."""
+    if isinstance(entry, Barrier):
+        return not entry.epoch and 0 <= entry.store_format <= STORE_FORMAT_MAX
+    return isinstance(entry, CompleteMove)
+
+
+def decode_responses(responses: Iterable[bytes], kind: type[T]) -> Iterator[T]:
+    """Decode the envelopes of responses. One that is malformed counts as lost."""
+    for response in responses:
+        try:
+            envelope = decode_json(response, kind)
+        except InvalidJsonError:
+            continue
+        yield envelope

@@ -1,12 +1,13 @@
 """RPC to the leader of a Raft group.
 
 Requests are broadcast to all nodes. The group's leader responds once it has applied the meta log as far as the caller
-has. A request that arrives during an election waits for the new leader.
+has. A request that arrives during an election waits for the new leader. A malformed response counts as lost.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Final, TypeVar
 
 import msgspec
@@ -21,7 +22,8 @@ from services.jetstream_node.rpc.messages import (
     ListResponse,
     Rpc,
     RpcRequest,
-    decode_response,
+    RpcResponse,
+    decode_responses,
 )
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.decoding import from_json
@@ -71,18 +73,21 @@ class PeerRpc:
         timeout_s = RETRY_S if call.is_retryable else TIMEOUT_S
         request = replace(self._envelope(), group=group, call=call)
         for _ in range(int(TIMEOUT_S / timeout_s)):
-            for response in map(decode_response, await self._request(request, data, count=1, timeout_s=timeout_s)):
+            responses = await self._request(request, data, count=1, timeout_s=timeout_s)
+            for response in decode_responses(responses, RpcResponse):
                 if (error := response.error) is not None:
                     raise ApiError(error.err_code, error.description, code=error.code)
-                return from_json(response.result, call.result_type())
+                with suppress(ValueError):
+                    return from_json(response.result, call.result_type())
         raise ApiError(ErrorCode.UNAVAILABLE)
 
     async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         """Execute a call on the leader of each group. The result omits the groups without a response."""
         results = await self._server.execute_on_led_groups(groups, call)
-        for response in map(decode_response, await self._call_remaining(groups, results, call)):
+        for response in decode_responses(await self._call_remaining(groups, results, call), RpcResponse):
             for group, result in (response.result or {}).items():
-                results[int(group)] = from_json(result, call.result_type())
+                with suppress(ValueError):
+                    results[int(group)] = from_json(result, call.result_type())
         return results
 
     async def fetch_list_entries(self, groups: Collection[int], *, now: str) -> dict[int, JsonObject | msgspec.Raw]:
@@ -90,8 +95,8 @@ class PeerRpc:
         call = GetInfo(now, versions=False)
         local = await self._server.execute_on_led_groups(groups, call)
         entries: dict[int, JsonObject | msgspec.Raw] = {**local}
-        for response in await self._call_remaining(groups, local, call):
-            entries |= msgspec.json.decode(response, type=ListResponse).entries or {}
+        for response in decode_responses(await self._call_remaining(groups, local, call), ListResponse):
+            entries |= response.entries or {}
         return entries
 
     async def _call_remaining(self, groups: Collection[int], done: Collection[int], call: Rpc[T]) -> list[bytes]:
@@ -101,7 +106,11 @@ class PeerRpc:
     async def fetch_led_totals(self, account: str) -> list[LedTotals]:
         """Fetch from each reachable peer the totals of the account's streams that it leads."""
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), totals_of=account))
-        return [msgspec.convert(decode_response(response).result or {}, LedTotals) for response in responses]
+        totals = []
+        for response in decode_responses(responses, RpcResponse):
+            with suppress(msgspec.ValidationError):
+                totals.append(msgspec.convert(response.result or {}, LedTotals))
+        return totals
 
     async def _gather(self, request: RpcRequest) -> list[bytes]:
         return await self._request(
@@ -126,7 +135,7 @@ class PeerRpc:
 
     def _has_pending_peers(self, responses: Sequence[bytes]) -> bool:
         """Return whether any online node has yet to respond."""
-        return not set(self._online_peers()) <= {decode_response(response).sender for response in responses}
+        return not set(self._online_peers()) <= {each.sender for each in decode_responses(responses, RpcResponse)}
 
     def _envelope(self) -> RpcRequest:
         return RpcRequest(meta_index=self._meta.machine.applied, sender=self._file.node_id, meta_id=self._file.meta_id)

@@ -11,16 +11,19 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
-from services.jetstream_node.rpc.messages import Rpc, RpcRequest, RpcResponse, decode_call
+from services.jetstream_node.rpc.messages import Rpc, RpcRequest, RpcResponse, decode_peer_call
 from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.stream_events import RequestFailure
 from services.shared.engine.streams import META
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
 from services.shared.wire.json_text import encode_large_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
 
@@ -40,6 +43,7 @@ class RpcServer:
         reconciler: Reconciler,
         publisher: Publisher,
         file: NodeFile,
+        log: Logger,
     ) -> None:
         self._handlers = handlers
         self._leaders = leaders
@@ -47,6 +51,7 @@ class RpcServer:
         self._reconciler = reconciler
         self._publisher = publisher
         self._file = file
+        self._log = log
         self._in_flight = 0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -60,8 +65,8 @@ class RpcServer:
         """Handle the RPC request in a delivery."""
         text, _, data = event.payload.partition(b"\n")
         try:
-            request = msgspec.json.decode(text, type=RpcRequest)
-        except ValueError:
+            request = decode_json(text, RpcRequest)
+        except InvalidJsonError:
             return  # malformed request
         if not event.reply or request.sender == self._leaders.local_id or request.meta_id != self._file.meta_id:
             return
@@ -75,16 +80,16 @@ class RpcServer:
         try:
             await self._meta.wait_applied(request.meta_index, timeout_s=TIMEOUT_S)
             response = await self._dispatch(request, data)
-        except (ValueError, KeyError, TypeError):
-            return  # malformed request
-        except ApiError as error:
+        except Exception as failure:
+            error = as_api_error(failure, self._log, "a request of another JetStream node")
             response = RpcResponse(
                 self._leaders.local_id, error=RequestFailure(error.code, error.err_code, error.description)
             )
         finally:
             self._in_flight -= 1
         if response is not None:
-            self._respond(event, response)
+            with Boundary(self._log, "a request of another JetStream node"):
+                self._respond(event, response)
 
     def _respond(self, event: Delivery, response: RpcResponse) -> None:
         self._publisher.publish(event.account, event.reply, encode_large_json(to_json(response)))
@@ -100,10 +105,12 @@ class RpcServer:
         if request.totals_of is not None:
             return self._report_totals(request.totals_of)
         if request.groups is not None:
-            results = await self.execute_on_led_groups(request.groups, decode_call(request.call))
+            results = await self.execute_on_led_groups(request.groups, decode_peer_call(request.call))
             return RpcResponse(local_id, {str(group): to_json(result) for group, result in results.items()})
         if request.group is not None and await self.leads(request.group):
-            return RpcResponse(local_id, to_json(await self.execute(request.group, decode_call(request.call), data)))
+            return RpcResponse(
+                local_id, to_json(await self.execute(request.group, decode_peer_call(request.call), data))
+            )
         return None
 
     async def leads(self, group: int) -> bool:

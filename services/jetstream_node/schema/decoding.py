@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from calendar import monthrange
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from functools import cache, partial
@@ -21,7 +22,6 @@ from msgspec import Struct
 from services.jetstream_node.schema.errors import invalid_json
 from services.jetstream_node.schema.fields import (
     INTEGER_RANGES,
-    TIME_PATTERN,
     Choice,
     GoType,
     JsonObject,
@@ -30,21 +30,22 @@ from services.jetstream_node.schema.fields import (
 )
 from services.jetstream_node.schema.plain_types import plain_type
 from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import (
+    InvalidJsonError,
+    TruncatedJsonError,
+    UnexpectedCharacterError,
+    decode_json,
+    parse_json,
+)
 
 T = TypeVar("T")
 
 _Decoder: TypeAlias = Callable[[Any, str], Any]
 """Takes a JSON value and its path for error messages. Raises ValueError."""
 
-_TIME: Final = re.compile(TIME_PATTERN)
-_SYNTAX_CONTEXTS: Final = (
-    ("Expecting property name", "looking for beginning of object key string"),
-    ("Illegal trailing comma before end of object", "looking for beginning of object key string"),
-    ("Expecting ':'", "after object key"),
-    ("Expecting ','", "after object key:value pair"),
-    ("Extra data", "after top-level value"),
+_TIME: Final = re.compile(
+    r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.\d+)?(?:[Zz]|[+-](\d\d):(\d\d))", re.ASCII
 )
-"""Maps Python's JSON syntax errors to Go's wording."""
 
 
 class _Mode(Enum):
@@ -67,8 +68,8 @@ def is_empty(body: bytes) -> bool:
     if not body:
         return True
     try:
-        return bool(json.loads(body) == {})
-    except (ValueError, RecursionError):
+        return bool(parse_json(body) == {})
+    except InvalidJsonError:
         return False
 
 
@@ -81,30 +82,27 @@ def decode(body: bytes, kind: type[T], *, strict: bool) -> T:
     """Decode a request body. Raise ApiError with Go's error message if it is invalid."""
     if not body.strip():
         return kind()
-    plain: T | None = _build_plain_decoder(cast("Hashable", kind))(body)
-    return _decode_request(body, kind, strict=strict) if plain is None else plain
+    try:
+        decode_json(body, _plain_request_type(cast("Hashable", kind)))
+        return decode_json(body, kind)
+    except InvalidJsonError:
+        return _decode_request(body, kind, strict=strict)
 
 
 @cache
-def _build_plain_decoder(kind: Any) -> Callable[[bytes], Any]:
-    """Return a decoder whose result is None unless the body is valid and plain."""
-    check, build = msgspec.json.Decoder(plain_type(kind, is_request=True)).decode, msgspec.json.Decoder(kind).decode
-
-    def decode_plain(body: bytes) -> Any:
-        try:
-            check(body)
-            return build(body)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            return None
-
-    return decode_plain
+def _plain_request_type(kind: Any) -> object:
+    return plain_type(kind, is_request=True)
 
 
 def _decode_request(body: bytes, kind: type[T], *, strict: bool) -> T:
     try:
-        value = json.loads(body, parse_float=_Number)
-    except (ValueError, RecursionError) as error:
-        raise invalid_json(_format_syntax_error(body, error)) from None
+        value = parse_json(body, parse_float=_Number)
+    except TruncatedJsonError:
+        raise invalid_json("unexpected EOF") from None
+    except UnexpectedCharacterError as error:
+        raise invalid_json(f"{error} at offset {error.offset}") from None
+    except InvalidJsonError as error:
+        raise invalid_json(str(error)) from None
     if value is None:
         return kind()
     if not isinstance(value, dict):
@@ -291,12 +289,25 @@ def _decode_choice(values: list[str], rules: Choice, value: Any, path: str) -> s
 
 
 def _decode_time(value: Any, path: str) -> str:
-    if isinstance(value, str) and _TIME.fullmatch(value):
-        return value
+    """Check a timestamp. It is sent back in responses, and a client that cannot parse it loses the whole response."""
     if not isinstance(value, str):
         raise ValueError("Time.UnmarshalJSON: input is not a JSON string")
-    layout = "2006-01-02T15:04:05Z07:00"
-    raise ValueError(f'parsing time {quote(value)} as "{layout}": cannot parse {quote(value)} as "2006"')
+    if (parts := _TIME.fullmatch(value)) is None:
+        layout = "2006-01-02T15:04:05Z07:00"
+        raise ValueError(f'parsing time {quote(value)} as "{layout}": cannot parse {quote(value)} as "2006"')
+    year, month, day, hour, minute, second, offset_hour, offset_minute = map(int, parts.groups("0"))
+    in_range = {
+        "month": 1 <= month <= 12,
+        "hour": hour < 24,
+        "minute": minute < 60,
+        "second": second < 60,
+        "time zone offset hour": offset_hour < 24,
+        "time zone offset minute": offset_minute < 60,
+        "day": 1 <= month <= 12 and 1 <= day <= monthrange(year, month)[1],
+    }
+    if part := next((name for name, is_valid in in_range.items() if not is_valid), ""):
+        raise ValueError(f"parsing time {quote(value)}: {part} out of range")
+    return value.upper()
 
 
 def _type_error(value: Any, path: str, expected: str) -> Exception:
@@ -320,19 +331,3 @@ def _json_type(value: Any) -> str:
             return "array"
         case _:
             return "object"
-
-
-def _format_syntax_error(body: bytes, error: Exception) -> str:
-    text = body.decode(errors="replace")
-    offset = error.pos if isinstance(error, json.JSONDecodeError) else len(text)
-    if offset >= len(text.rstrip()) or (text[offset] == '"' and text.count('"') % 2):
-        return "unexpected EOF"
-    message = error.msg if isinstance(error, json.JSONDecodeError) else ""
-    if message.startswith("Illegal trailing comma"):  # Python points to the comma, Go to what follows it
-        offset = next((index for index in range(offset + 1, len(text)) if not text[index].isspace()), offset)
-    context = next(
-        (go_text for python, go_text in _SYNTAX_CONTEXTS if message.startswith(python)),
-        "looking for beginning of value",
-    )
-    character = {"'": "'\\''", '"': "'\"'"}.get(text[offset]) or f"'{quote(text[offset])[1:-1]}'"
-    return f"invalid character {character} {context} at offset {offset + 1}"

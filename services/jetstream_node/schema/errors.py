@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from services.jetstream_node.schema.fields import JsonObject
+from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
@@ -41,3 +43,11 @@ def invalid_stream(text: str) -> ApiError:
 def unsupported(feature: str) -> ApiError:
     """Build the error for a nats-server feature that is not implemented."""
     return ApiError(ErrorCode.STREAM_CONFIG_INVALID, f"{feature} is not supported yet")
+
+
+def as_api_error(error: Exception, log: Logger, unit: str) -> ApiError:
+    """Return an ApiError unchanged. Report any other exception as an internal error in `unit`, and describe it as one."""
+    if isinstance(error, ApiError):
+        return error
+    report_internal_error(log, unit, error)
+    return ApiError(ErrorCode.STREAM_GENERAL_ERROR, DESCRIPTION)

@@ -22,7 +22,10 @@ INTEGER_RANGES: Final = {
     "time.Duration": (-(1 << 63), (1 << 63) - 1),
 }
 """The minimum and maximum of each Go integer type."""
-TIME_PATTERN: Final = r"\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)"
+PLAIN_TIME_PATTERN: Final = (
+    r"[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?Z"
+)
+"""Timestamps that are valid without a look at the calendar."""
 
 
 class GoType(Struct, frozen=True):

@@ -12,7 +12,14 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 import msgspec
 from msgspec import Meta, Struct
 
-from services.jetstream_node.schema.fields import INTEGER_RANGES, TIME_PATTERN, Choice, GoType, Verbatim, list_fields
+from services.jetstream_node.schema.fields import (
+    INTEGER_RANGES,
+    PLAIN_TIME_PATTERN,
+    Choice,
+    GoType,
+    Verbatim,
+    list_fields,
+)
 
 _INT64_MAX: Final = (1 << 63) - 1
 """The largest bound that msgspec can check."""
@@ -50,7 +57,7 @@ def _constrain(kind: type, go_type: str) -> Any:
     if kind is int:
         minimum, maximum = INTEGER_RANGES[go_type]
         return Annotated[int, Meta(ge=minimum, le=min(maximum, _INT64_MAX))]
-    return Annotated[str, Meta(pattern=rf"\A{TIME_PATTERN}\Z")] if go_type == "time.Time" else kind
+    return Annotated[str, Meta(pattern=rf"\A{PLAIN_TIME_PATTERN}\Z")] if go_type == "time.Time" else kind
 
 
 def _is_plain_struct(kind: Any) -> bool:

@@ -15,6 +15,7 @@ from services.jetstream_node.sourcing.identity import build_identity_header
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import API_PREFIX, short_hash
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.times import rfc3339
 
 SECOND_NS: Final = 1_000_000_000
 ACK_WAIT_NS: Final = 22 * 3600 * SECOND_NS
@@ -57,8 +58,11 @@ def build_consumer_request(
     token: str,
     supports_sourcing: bool = True,
     in_memory: bool = False,
+    start_ns: int = 0,
 ) -> ConsumerRequest:
-    """Build the request for a consumer that starts after `last_seq`. `token` must be unique.
+    """Build the request for a consumer that starts after `last_seq`, or at the time `start_ns` if that is given.
+
+    `token` must be unique.
 
     A source requires the origin to have this `identity`, since a recreated stream holds different messages. A mirror
     cannot start over, so it sends none.
@@ -94,7 +98,9 @@ def build_consumer_request(
             **({f"_nats.{kind}.domain": domain} if domain else {}),
         },
     )
-    if start_seq := (last_seq + 1 if last_seq else source.opt_start_seq):
+    if start_ns:
+        config = replace(config, deliver_policy="by_start_time", opt_start_time=rfc3339(start_ns))
+    elif start_seq := (last_seq + 1 if last_seq else source.opt_start_seq):
         config = replace(config, deliver_policy="by_start_sequence", opt_start_seq=start_seq)
     elif source.opt_start_time:
         config = replace(config, deliver_policy="by_start_time", opt_start_time=source.opt_start_time)

@@ -18,7 +18,7 @@ from services.shared.wire.jetstream_errors import ErrorCode
 UNKNOWN: Final = "unknown"
 """Placeholder that matches no stream."""
 _HEADER: Final = "Nats-Stream-Identity"
-_HEADER_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity: *([^\r\n]*?) *\r?$")
+_HEADER_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity:([^\r\n]*)\r?$")
 
 
 def compute_identity(stream: Stream) -> str:
@@ -29,7 +29,7 @@ def compute_identity(stream: Stream) -> str:
 def parse_identity(headers: bytes) -> str | None:
     """Return the identity in a header block, or None if the header is absent."""
     found = _HEADER_REGEX.search(headers)
-    return found[1].decode(errors="replace") if found else None
+    return found[1].strip(b" ").decode(errors="replace") if found else None
 
 
 def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> None:

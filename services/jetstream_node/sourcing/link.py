@@ -10,9 +10,11 @@ import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.sourcing.divergence import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
+from services.jetstream_node.sourcing.pacing import Pacer
 from services.jetstream_node.storage import commands, queries
 from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -24,6 +26,8 @@ from services.shared.wire.jetstream_errors import ErrorCode
 REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
 STALL_TIMEOUT_S: Final = 10.0
+STALL_TIMEOUT_MAX_S: Final = 160.0
+"""The timeout doubles up to this while consumers deliver nothing at all: on a slow link, one message can take longer."""
 GAP_DELAY_S: Final = 0.25
 """Delay before reconnecting, in which the origin learns that the previous subscription has ended."""
 BACKOFF_MIN_S: Final = 10.0
@@ -39,19 +43,23 @@ _SECOND_NS: Final = 1e9
 class Link:
     """Opens a consumer on the origin, and opens it again after a gap, a stall or a rejected message.
 
-    `number` identifies the link in the stream worker's notifications.
+    `number` identifies the link in the stream worker's notifications. The links of a stream share one `pacer`.
     """
 
-    def __init__(self, number: int, origin: OriginClient, store: StreamStore, log: Logger) -> None:
+    def __init__(self, number: int, origin: OriginClient, store: StreamStore, pacer: Pacer, log: Logger) -> None:
         self.number: Final = number
         self.origin = origin
         self.connected: Final = trio.Event()
         self._has_durable = False
         self._store = store
+        self.pacer: Final = pacer
         self._log = log
         self._group = origin.stream.group
         self._error: JsonObject | None = None
         self._logged = ""
+        self._stall_timeout_s = STALL_TIMEOUT_S
+        self._difference: ApiError | None = None
+        self._change: HistoryChange | None = None
         self._gap = trio.Event()
         self._retry = trio.Event()
         self._scope = trio.CancelScope()
@@ -60,8 +68,9 @@ class Link:
         """End `run`."""
         self._scope.cancel()
 
-    def on_gap(self) -> None:
-        """Reconnect, because the stream missed or rejected a message."""
+    def on_gap(self, change: HistoryChange | None) -> None:
+        """Reconnect, because the stream missed or rejected a message, or because the origin's history has changed."""
+        self._change = change or self._change
         self._gap.set()
 
     @property
@@ -87,15 +96,20 @@ class Link:
     def warn(self, text: str) -> None:
         """Log a problem, unless it repeats the previous one."""
         if text != self._logged:
-            self._logged, origin = text, self.origin
-            self._log.warn(
-                f"JetStream: stream '{origin.account.name} > {origin.stream.name}', origin '{origin.source.name}': {text}"
-            )
+            self._logged = text
+            self._log.warn(self._label(text))
+
+    def _label(self, text: str) -> str:
+        origin = self.origin
+        return (
+            f"JetStream: stream '{origin.account.name} > {origin.stream.name}', origin '{origin.source.name}': {text}"
+        )
 
     def build_info(self, states: Sequence[SourceView]) -> JsonObject:
         """Build this link's entry in stream info."""
         state, encoded = self._find(states) or SourceView(), to_json(canonicalize(self.origin.source))
-        error = self._error or state.error
+        difference = self._difference or describe_difference(state.identity)
+        error = self._error or state.error or (difference.to_json() if difference else None)
         if self.origin.is_mirror and not (error or self.connected.is_set()):
             encoded.pop("filter_subject", None)  # nats-server reports it once it has asked for the consumer
         return {
@@ -111,17 +125,25 @@ class Link:
         """Connect once `enabled` is set, and stay connected until cancelled."""
         with self._scope:
             await enabled.wait()
-            backoff_s = 0.0
+            backoff_s, marker = 0.0, ""
             while True:
                 self._retry = trio.Event()
                 try:
-                    rejection = await self._consume(await self._open())
-                except ApiError as error:
+                    consumer = await self._open(marker)
+                    rejection = await self._consume(consumer)
+                    marker = await self._follow_history(consumer)
+                except Exception as failure:
+                    error = as_api_error(failure, self._log, "a mirror or source")
                     self._error = error.to_json()
                     self.warn(f"cannot set up the consumer: {error.description!r}")
-                    backoff_s = _next_backoff(backoff_s, is_transient=error.err_code in _TRANSIENT)
+                    # A long pause could miss every moment at which an unreliable link is up.
+                    is_transient = error.err_code in _TRANSIENT or isinstance(failure, NoResponseError)
+                    backoff_s = _next_backoff(backoff_s, is_transient=is_transient)
                     await trio.sleep(backoff_s * random.uniform(*_JITTER))
                     continue
+                if self._difference and consumer.takes_acks:
+                    # Going on would acknowledge the messages that the mirror cannot store, and the origin drop them.
+                    rejection, marker = "the mirror has its sequence already", ""
                 if rejection:
                     self.warn(f"cannot store the next message: {rejection}")
                     backoff_s = _next_backoff(backoff_s, is_transient=True)
@@ -131,18 +153,52 @@ class Link:
                     backoff_s, self._logged = 0.0, ""
                 await trio.sleep(GAP_DELAY_S)
 
-    async def _open(self) -> OriginConsumer:
+    async def _follow_history(self, consumer: OriginConsumer) -> str:
+        """Move a source to where the origin's new messages begin. For a mirror, return its new identity instead."""
+        change, self._change = self._change, None
+        if change is None:
+            if consumer.takes_acks:
+                self._set_difference("")
+            return ""
+        if self.origin.is_mirror:
+            self._set_difference(marker := mark_mirror(equal_until=change.seq))
+            return marker
+        state = await self._query_state()
+        # The command names the source by its index, which an update in progress may change. The next attempt retries.
+        if self.origin.source in self.origin.stream.config.sources[state.index : state.index + 1]:
+            position = commands.SourcePosition(state.index, change.seq)
+            await self._store.execute(self._group, commands.EndBatch([], [position]))
+            text = f"the origin was restored from a backup; continuing after sequence {change.seq}"
+            if change.is_loss:
+                text = (
+                    f"the origin has lost its messages {change.seq + 1} to {state.seq} and uses their sequences again; "
+                    "this stream keeps its copies and adds the new messages"
+                )
+            self._log.warn(self._label(text))
+        return ""
+
+    def _set_difference(self, identity: str) -> None:
+        previous, self._difference = self._difference, describe_difference(identity)
+        if self._difference and not previous:
+            self._log.error(self._label(self._difference.description))
+
+    async def _open(self, marker: str) -> OriginConsumer:
         for timeout_s in REQUEST_TIMEOUTS_S:
             try:
-                return await self.origin.open_consumer(await self._query_state(), timeout_s=timeout_s)
+                async with self.pacer.turn():
+                    state = await self._query_state()
+                    progress = replace(state, identity=marker or state.identity)
+                    return await self.origin.open_consumer(progress, timeout_s=timeout_s)
             except NoResponseError:
                 continue
         raise NoResponseError
 
     async def _consume(self, consumer: OriginConsumer) -> str:
         """Receive until the consumer must be reopened. Return why the stream rejected a message, if it did."""
-        self._gap = trio.Event()
+        self._gap, self._change = trio.Event(), None
         self._has_durable |= consumer.takes_acks
+        if self.origin.is_mirror and (consumer.identity or not consumer.takes_acks):
+            self._set_difference(consumer.identity)
         attach = commands.AttachSource(
             link=self.number,
             key=(await self._query_state()).key,
@@ -158,13 +214,18 @@ class Link:
         try:
             self._error = None
             self.connected.set()
-            idle_s = 0.0
+            idle_s, timeout_s, has_delivered = 0.0, self._stall_timeout_s, False
             while True:
-                with trio.move_on_after(STALL_TIMEOUT_S - idle_s):
+                with trio.move_on_after(timeout_s - idle_s):
                     await self._gap.wait()
                 state = await self._query_state()
                 idle_s = state.active / _SECOND_NS
-                if self._gap.is_set() or not 0 <= idle_s < STALL_TIMEOUT_S:
+                is_stalled = not 0 <= idle_s < timeout_s
+                has_delivered |= not is_stalled
+                if self._gap.is_set() or is_stalled:
+                    self._stall_timeout_s = (
+                        STALL_TIMEOUT_S if has_delivered else min(2 * timeout_s, STALL_TIMEOUT_MAX_S)
+                    )
                     return str(state.error["description"]) if state.error else ""
         finally:
             self._store.unsubscribe(subscriptions)
@@ -173,7 +234,7 @@ class Link:
         return next((state for state in states if state.config == self.origin.source), None)
 
     async def _query_state(self) -> SourceView:
-        query = queries.Sources(self.origin.source.name)
+        query = queries.Sources(like=self.origin.source)
         state = self._find((await self._store.query(self._group, query)).sources)
         if state is None:
             raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")

@@ -8,38 +8,55 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
 
 import trio
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.schema.stream_config import StreamSource
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.sourcing.consumer_request import format_consumer_name
+from services.jetstream_node.sourcing.divergence import HistoryChange
 from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
 from services.jetstream_node.sourcing.origin_client import OriginClient
+from services.jetstream_node.sourcing.pacing import Pacer
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.sources import format_label, list_sources
+from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.transport.requester import Requester
+from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.log import Logger
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
 
 
-class _SourceKey(NamedTuple):
-    """Narrows the search for a source among thousands."""
+class _ConfiguredConsumers:
+    """The consumers that a stream, or a new one of the same name, uses now."""
 
-    name: str
-    filter_subject: str
+    def __init__(self, account: Account, stream: str, *, domain: str) -> None:
+        self._account = account
+        self._stream = stream
+        self._domain = domain
+        self._config: StreamConfig | None = None
+        self._names: set[str] = set()
 
-
-def _key(source: StreamSource) -> _SourceKey:
-    return _SourceKey(source.name, source.filter_subject)
+    def __contains__(self, name: str) -> bool:
+        stream = self._account.streams.get(self._stream)
+        if stream is None:
+            return False
+        if stream.config is not self._config:
+            self._config = stream.config
+            self._names = {
+                format_consumer_name(stream, source, account=self._account.name, domain=self._domain)
+                for source in list_sources(stream.config)
+            }
+        return name in self._names
 
 
 class SourceLinks:
@@ -53,7 +70,8 @@ class SourceLinks:
         self._store = store
         self._requester = requester
         self._log = log
-        self._links: dict[int, list[Link]] = {}
+        self._links: dict[int, dict[int, Link]] = {}
+        """By group, then by number, in the order of the configuration."""
         self._numbers = itertools.count()
         self._enabled = trio.Event()
 
@@ -70,73 +88,103 @@ class SourceLinks:
 
     def start(self, account: Account, stream: Stream) -> None:
         """Match the links to the configuration of a new or updated stream. Unchanged sources stay connected."""
-        previous = defaultdict[_SourceKey, list[Link]](list)
-        for old in self._links.pop(stream.group, ()):
-            previous[_key(old.origin.source)].append(old)
-        links = []
+        old_links = self._links.pop(stream.group, {}).values()
+        pacer = next((old.pacer for old in old_links), None) or Pacer()
+        previous = {build_key(old.origin.source): old for old in old_links}
+        links, added = dict[int, Link](), list[Link]()
         for source in [] if is_staged(stream.config) else list_sources(stream.config):
             in_memory = self._machine.store_format == 1  # after a rollback, no other consumer could be reopened
             origin = OriginClient(self._requester, account, stream, source, domain=self._domain, in_memory=in_memory)
-            similar = previous[_key(source)]
-            if link := next((link for link in similar if link.update(origin)), None):
-                similar.remove(link)
-            else:
-                link = Link(next(self._numbers), origin, self._store, self._log)
-                self._nursery.start_soon(link.run, self._enabled)
-            links.append(link)
+            link = previous.pop(build_key(source), None)
+            if link is None or not link.update(origin):
+                added.append(link := Link(next(self._numbers), origin, self._store, pacer, self._log))
+            links[link.number] = link
         if links:
             self._links[stream.group] = links
-        for link in itertools.chain.from_iterable(previous.values()):
-            link.cancel()
-            self._nursery.start_soon(self._delete_consumer, link, links)
+        if added:
+            self._nursery.start_soon(self._start_each, lambda link: link.run(self._enabled), added)
+        self._remove([old for old in old_links if old.number not in links], remaining=links.values())
 
     def stop(self, group: int, *, deleted: bool) -> None:
         """Cancel all links of a stream. If it was `deleted`, delete their consumers too."""
-        for link in self._links.pop(group, ()):
-            link.cancel()
-            if deleted:
-                self._nursery.start_soon(self._delete_consumer, link, ())
+        links = list(self._links.pop(group, {}).values())
+        if deleted:
+            self._remove(links, remaining=())
+        else:
+            for link in links:
+                link.cancel()
 
-    def on_gap(self, group: int, number: int) -> None:
+    def on_gap(self, group: int, number: int, change: HistoryChange | None = None) -> None:
         """Reconnect the link with this number."""
-        for link in self._links.get(group, ()):
-            if link.number == number:
-                link.on_gap()
+        if link := self._links.get(group, {}).get(number):
+            link.on_gap(change)
 
     def on_loop(self, group: int, number: int) -> None:
         """Report that the link with this number skips messages at the hop limit."""
-        for link in self._links.get(group, ()):
-            if link.number == number:
-                link.warn("skipping messages that have reached the hop limit; remove the cycle of sources")
+        if link := self._links.get(group, {}).get(number):
+            link.warn("skipping messages that have reached the hop limit; remove the cycle of sources")
 
     async def build_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field of stream info."""
-        links = self._links.get(stream.group)
-        if links is None:
+        links = list(self._links.get(stream.group, {}).values())
+        if not links:
             return {}
-        states = defaultdict[_SourceKey, list[queries.SourceView]](list)
+        states = defaultdict[SourceKey, list[queries.SourceView]](list)
         for state in (await self._store.query(stream.group, queries.Sources())).sources:
-            states[_key(state.config)].append(state)
-        infos = [link.build_info(states[_key(link.origin.source)]) for link in links]
+            states[build_key(state.config)].append(state)
+        infos: list[JsonObject] = []
+        await for_each_batch(
+            links, lambda batch: infos.extend(link.build_info(states[build_key(link.origin.source)]) for link in batch)
+        )
         return {"mirror": infos[0]} if links[0].origin.is_mirror else {"sources": infos}
 
-    async def _delete_consumer(self, link: Link, remaining: Sequence[Link]) -> None:
-        """Delete a removed link's durable consumer, which would make the origin keep its messages forever."""
-        origin = link.origin
-        if not link.may_own_durable:
+    async def _start_each(self, run: Callable[[Link], Awaitable[None]], links: Sequence[Link]) -> None:
+        def start_batch(batch: Sequence[Link]) -> None:
+            for link in batch:
+                self._nursery.start_soon(run, link)
+
+        await for_each_batch(links, start_batch)
+
+    def _remove(self, links: Sequence[Link], *, remaining: Iterable[Link]) -> None:
+        """Cancel links and delete their durable consumers, which would make the origin keep its messages forever."""
+        for link in links:
+            link.cancel()
+        owners = _group_by_label(link for link in links if link.may_own_durable)
+        if not owners:
             return
+        origin, successors = links[0].origin, _group_by_label(remaining)
+        configured = _ConfiguredConsumers(origin.account, origin.stream.name, domain=self._domain)
+        for label, removed in owners.items():
+            self._nursery.start_soon(self._hand_over, removed, successors.get(label, ()), configured)
+
+    async def _hand_over(
+        self, removed: Sequence[Link], successors: Sequence[Link], configured: _ConfiguredConsumers
+    ) -> None:
+        """Delete the consumers on one origin, once the remaining links to that origin have theirs."""
         with trio.move_on_after(HANDOVER_TIMEOUT_S):
-            for successor in remaining:
-                if format_label(successor.origin.source) == format_label(origin.source):
+            for successor in successors:
+                if not successor.connected.is_set():
                     await successor.connected.wait()
-        reason = ""
-        for timeout_s in REQUEST_TIMEOUTS_S:
-            if origin.is_configured():
+        await self._start_each(partial(_delete_consumer, configured=configured, log=self._log), removed)
+
+
+def _group_by_label(links: Iterable[Link]) -> dict[str, list[Link]]:
+    groups: dict[str, list[Link]] = {}
+    for link in links:
+        groups.setdefault(format_label(link.origin.source), []).append(link)
+    return groups
+
+
+async def _delete_consumer(link: Link, *, configured: _ConfiguredConsumers, log: Logger) -> None:
+    origin, reason = link.origin, ""
+    for timeout_s in REQUEST_TIMEOUTS_S:
+        async with link.pacer.turn():
+            if origin.consumer_name in configured:
                 return
             deadline = trio.current_time() + timeout_s
             try:
                 return await origin.delete_consumer(timeout_s=timeout_s)
-            except ApiError as error:
-                reason = error.description
-                await trio.sleep_until(deadline)
-        link.warn(f"cannot delete the consumer {origin.consumer_name}, delete it on the origin: {reason!r}")
+            except Exception as error:
+                reason = as_api_error(error, log, "a mirror or source").description
+        await trio.sleep_until(deadline)
+    link.warn(f"cannot delete the consumer {origin.consumer_name}, delete it on the origin: {reason!r}")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
 import trio
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamSource
@@ -15,13 +15,14 @@ from services.jetstream_node.sourcing.consumer_request import (
     format_api_subject,
     format_consumer_name,
 )
+from services.jetstream_node.sourcing.divergence import mark_mirror
 from services.jetstream_node.sourcing.identity import build_identity_header, parse_identity
 from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.sources import list_sources
 from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.transport.requester import Requester, generate_token
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
 """Error codes returned by older servers that do not support sourcing consumers."""
@@ -43,6 +44,7 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
     after_seq: int
     """The origin sequence before its first delivery; 0 if unknown."""
     takes_acks: bool
+    has_messages: bool
 
 
 class _Error(Struct, frozen=True):
@@ -64,6 +66,7 @@ class _Body(Struct, frozen=True):
     error: _Error | None = None
     config: _Config | None = None
     delivered: _Delivered = _Delivered()
+    num_pending: int = 0
 
 
 class _Response(Struct, frozen=True):
@@ -93,32 +96,24 @@ class OriginClient:
         self._domain = domain
         self._supports_sourcing = True
         self._in_memory = in_memory
+        self._may_be_durable = True
 
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
         """Return a consumer that delivers at least the messages after `progress`."""
         if self.source.consumer.name:
             return await self._reset(progress.identity, timeout_s)
-        last_seq, identity = progress.seq, progress.identity
         while True:
             try:
-                return await self._create(last_seq, identity, timeout_s)
+                return await self._resume(progress, timeout_s)
             except ApiError as error:
                 if self._supports_sourcing and error.err_code in _SOURCING_UNSUPPORTED:
                     self._supports_sourcing = False
                 elif not self._in_memory and error.description == _STORAGE_DIFFERS:
                     self._in_memory = True
-                elif identity and error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH:
-                    last_seq, identity = 0, ""
+                elif progress.identity and error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH:
+                    progress = SourceView()
                 else:
                     raise
-
-    def is_configured(self) -> bool:
-        """Return whether the stream, or a new one of the same name, uses this consumer now."""
-        stream = self.account.streams.get(self.stream.name)
-        return stream is not None and any(
-            format_consumer_name(stream, source, account=self.account.name, domain=self._domain) == self.consumer_name
-            for source in list_sources(stream.config)
-        )
 
     async def delete_consumer(self, *, timeout_s: float) -> None:
         """Delete the durable consumer, if the origin has one."""
@@ -128,12 +123,36 @@ class OriginClient:
             if error.err_code not in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND):
                 raise
 
-    async def _create(self, last_seq: int, identity: str, timeout_s: float) -> OriginConsumer:
+    async def _resume(self, progress: SourceView, timeout_s: float) -> OriginConsumer:
+        """Start at the time of the last copied message, which also finds new messages under reused sequences.
+
+        Later messages can have the same timestamp. A durable consumer cannot be replaced if it has passed over them, so
+        the request includes that time unless the origin is known to have limits retention. The stream worker drops what
+        was copied before.
+        """
+        if not progress.message_time or (self.is_mirror and progress.identity):
+            return await self._create(progress, timeout_s)
+        overlaps = self._may_be_durable
+        consumer = await self._create(progress, timeout_s, start_ns=progress.message_time + int(not overlaps))
+        if consumer.takes_acks:
+            return consumer
+        if consumer.after_seq > progress.seq:
+            # The messages in between have the same timestamp or were removed, or the origin's clock has stepped back.
+            return await self._create(progress, timeout_s)
+        if self.is_mirror and not consumer.has_messages and consumer.after_seq < progress.message_seq:
+            if overlaps:
+                return await self._resume(progress, timeout_s)  # The filter may exclude a message of the same time.
+            marked = replace(progress, identity=mark_mirror(equal_until=consumer.after_seq))
+            return await self._create(marked, timeout_s)
+        return consumer
+
+    async def _create(self, progress: SourceView, timeout_s: float, *, start_ns: int = 0) -> OriginConsumer:
         request = build_consumer_request(
             self.stream,
             self.source,
-            last_seq=last_seq,
-            identity=identity,
+            last_seq=progress.seq,
+            start_ns=start_ns,
+            identity=progress.identity,
             account=self.account.name,
             domain=self._domain,
             token=generate_token(),
@@ -141,11 +160,15 @@ class OriginClient:
             in_memory=self._in_memory,
         )
         response = await self._request(request.subject, request.headers, request.encode(), timeout_s)
-        return self._describe(response, request.config.deliver_subject, identity)
+        consumer = self._describe(response, request.config.deliver_subject, progress.identity)
+        self._may_be_durable = consumer.takes_acks
+        return consumer
 
     async def _reset(self, identity: str, timeout_s: float) -> OriginConsumer:
         subject = format_api_subject(self.source, "RESET", self.source.consumer.name)
-        response = await self._request(subject, build_identity_header(identity), b"", timeout_s)
+        response = await self._request(
+            subject, build_identity_header("" if self.is_mirror else identity), b"", timeout_s
+        )
         consumer = self._describe(response, self.source.consumer.deliver_subject, identity)
         if not consumer.takes_acks:
             raise ApiError(ErrorCode.MIRROR_NEEDS_FLOW_ACK if self.is_mirror else ErrorCode.SOURCE_NEEDS_FLOW_ACK)
@@ -157,9 +180,10 @@ class OriginClient:
             raise self._invalid_response()
         return OriginConsumer(
             deliver=deliver,
-            identity="" if self.is_mirror else response.identity or known_identity,
+            identity=known_identity if self.is_mirror else response.identity or known_identity,
             after_seq=0 if delivered.consumer_seq else delivered.stream_seq,
             takes_acks=config.ack_policy == "flow_control",
+            has_messages=bool(response.body.num_pending or delivered.consumer_seq),
         )
 
     async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:
@@ -173,8 +197,8 @@ class OriginClient:
             await trio.sleep_until(deadline)  # "no responders" arrives at once
             raise NoResponseError
         try:
-            decoded = msgspec.json.decode(message.payload, type=_Body)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            decoded = decode_json(message.payload, _Body)
+        except InvalidJsonError:
             raise self._invalid_response() from None
         if error := decoded.error:
             raise ApiError(error.err_code, error.description, code=error.code)

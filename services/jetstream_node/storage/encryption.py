@@ -101,7 +101,7 @@ class FileKeys:
     def decrypt(self, text: str) -> str:
         """Reverse `encrypt`. Raise DecryptionError if the key is missing, and CorruptFileError if `text` was changed."""
         failure = CorruptFileError("the meta state failed authentication: it was modified or damaged")
-        if not text.startswith(_ENCRYPTED_PREFIX):
+        if not is_encrypted(text):
             if self.keys and self.keys[0].is_authenticated:
                 raise failure
             return text
@@ -113,6 +113,11 @@ class FileKeys:
         except (DecryptionError, ValueError):
             raise failure from None
         raise DecryptionError("the meta state is encrypted with a key that is missing from keys.json")
+
+
+def is_encrypted(text: str) -> bool:
+    """Return whether `FileKeys.encrypt` has used a key for this text."""
+    return text.startswith(_ENCRYPTED_PREFIX)
 
 
 def new_key(cipher: str, *, is_authenticated: bool, random_bytes: Callable[[int], bytes]) -> FileKey:

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from services.jetstream_node.storage.directory import list_quarantined
 from services.jetstream_node.storage.encryption import AUTHENTICATED_FORMAT, FileKey, FileKeys, new_key, wrap_keys
-from services.jetstream_node.storage.key_files import write_keys
-from services.jetstream_node.storage.meta_store import reencrypt_meta_state
+from services.jetstream_node.storage.kept_files import KeptFiles, read_copy
+from services.jetstream_node.storage.key_files import FILES
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine.operations import NewKey, SetKeys
 from services.shared.telemetry.log import Logger
@@ -34,6 +34,14 @@ class KeyRotation:
         self._log = log
         self._is_announced = False
         self._problem = ""
+        self._files = KeptFiles(directory)
+        for name in FILES:
+            if (text := read_copy(directory, name).text) is not None:
+                self._files.keep(name, text)
+
+    def restore(self, report: Callable[[str], None]) -> None:
+        """Write the key files again that another program has changed. May raise OSError."""
+        self._files.restore(report)
 
     def on_format(self, version: int) -> None:
         """Start to authenticate files if the stored format allows it. After a failure, the next call tries again."""
@@ -48,7 +56,7 @@ class KeyRotation:
             self._is_announced = True
             self._log.info("JetStream is rewriting its files with the current encryption key")
 
-    def retire_earlier_keys(self) -> None:
+    def retire_earlier_keys(self, reencrypt_meta_state: Callable[[], None]) -> None:
         """Finish the rewrite. The engine repeats its report until the keys are gone."""
         if not self._has_keys_to_retire():
             return
@@ -59,7 +67,7 @@ class KeyRotation:
             )
             return
         try:
-            reencrypt_meta_state(self._directory, self._keys)
+            reencrypt_meta_state()
             self._replace(self._keys.keys[-1:])
         except OSError as error:
             self._warn(f"JetStream cannot retire its earlier encryption keys yet: {error}")
@@ -70,7 +78,9 @@ class KeyRotation:
         return len(self._keys.keys) > 1 and self._keys.keys[-1].is_authenticated
 
     def _replace(self, keys: tuple[FileKey, ...]) -> None:
-        write_keys(self._directory, wrap_keys(keys, self._master_key, random_bytes=self._random_bytes))
+        contents = wrap_keys(keys, self._master_key, random_bytes=self._random_bytes)
+        for name in FILES:
+            self._files.write(name, contents)
         self._keys.keys = keys
         update = [NewKey(key.id, key.cipher, list(key.secret)) for key in self._keys.for_engine()]
         self._store.operate_nowait(SetKeys(update))

@@ -2,52 +2,92 @@
 
 from __future__ import annotations
 
-import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
-from services.jetstream_node.meta.entries import MetaEntry
+from services.jetstream_node.meta.entries import Barrier, CreateStream, MetaEntry
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
+from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine.operations import SetFormat, SetRemoved
-from services.shared.files.atomic_write import (
-    CorruptFileError,
-    fsync_directory,
-    quarantine_file,
-    read_checksummed,
-    write_checksummed,
-)
+from services.shared.files.atomic_write import CorruptFileError, fsync_directory, quarantine_file
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.jetstream_errors import ErrorCode
 
 CHECKPOINT_ENTRIES: Final = 256
 """Number of applied entries between checkpoints, or half the number of streams if that is more."""
 FILE: Final = "streams.json"
+FILES: Final = (FILE, "streams-again.json")
 _SIGNAL_KEY: Final = 0
+
+
+class _Copy(NamedTuple):
+    """A copy of the checkpoint. `state` is its plaintext, and None if the copy is unusable."""
+
+    stored: StoredCopy
+    state: str | None
+    is_key_missing: bool = False
+    is_plaintext: bool = False
+
+
+class _BackgroundCheckpoint(NamedTuple):
+    applied: int
+    state: str
+    written: Future[None]
+
+
+def _read_copies(directory: str, keys: FileKeys) -> list[_Copy]:
+    copies = []
+    for stored in (read_copy(directory, name) for name in FILES):
+        try:
+            copies.append(_Copy(stored, None if stored.text is None else keys.decrypt(stored.text)))
+        except (CorruptFileError, DecryptionError) as error:
+            damaged = StoredCopy(stored.path, None, f"{stored.path}: {error}")
+            copies.append(_Copy(damaged, None, isinstance(error, DecryptionError), not is_encrypted(stored.text or "")))
+    return copies
+
+
+def _choose(first: _Copy, second: _Copy) -> _Copy:
+    """Return the newer usable copy. The second one is written last, and not at all by earlier releases."""
+    if first.state is None or second.state is None or first.state == second.state:
+        return second if first.state is None and second.state is not None else first
+    one, other = MetaStateMachine(), MetaStateMachine()
+    one.restore(first.state)
+    other.restore(second.state)
+    return second if other.has_held_streams and (other.epoch, other.applied) > (one.epoch, one.applied) else first
 
 
 def read_meta_state(directory: str, keys: FileKeys) -> MetaStateMachine:
     """Read the checkpoint of the meta state.
 
-    Fail if it is unreadable, corrupt, undecryptable or of another format version.
+    Fail if both copies are unreadable, corrupt or undecryptable, or if it is of another format version.
     """
-    machine = MetaStateMachine()
-    if (text := read_checksummed(os.path.join(directory, FILE))) is not None:
-        machine.restore(keys.decrypt(text))
+    machine, copies = MetaStateMachine(), _read_copies(directory, keys)
+    if (state := _choose(*copies).state) is not None:
+        machine.restore(state)
+    elif damage := ", and ".join(copy.stored.damage for copy in copies if copy.stored.damage):
+        raise (DecryptionError if any(copy.is_key_missing for copy in copies) else CorruptFileError)(damage)
     return machine
 
 
-def reencrypt_meta_state(directory: str, keys: FileKeys) -> None:
-    """Rewrite the checkpoint with the current key. May raise OSError."""
-    path = os.path.join(directory, FILE)
-    with suppress(CorruptFileError, DecryptionError):  # no key reads it, and the next checkpoint replaces it
-        if (text := read_checksummed(path)) is not None:
-            write_checksummed(path, keys.encrypt(keys.decrypt(text)))
+def list_meta_problems(directory: str, keys: FileKeys, *, is_required: bool) -> list[str]:
+    """Describe the copies of the checkpoint that are corrupt or outdated, or are missing although `is_required`."""
+    return [stored.problem for stored in _find_damaged(_read_copies(directory, keys), is_required=is_required)]
+
+
+def _find_damaged(copies: Sequence[_Copy], *, is_required: bool) -> list[StoredCopy]:
+    first, second = copies
+    if first.state is not None and _choose(first, second) is second:
+        return [StoredCopy(first.stored.path, None, f"{first.stored.path} is outdated")]
+    # An earlier release may have encrypted the store or retired a key, and left the second copy as it was.
+    relevant = [first] if first.state is not None and (second.is_key_missing or second.is_plaintext) else copies
+    return [copy.stored for copy in relevant if copy.stored.damage or (is_required and copy.state is None)]
 
 
 class MetaStore:
@@ -68,7 +108,14 @@ class MetaStore:
     ) -> None:
         self._store = store
         self._keys = keys
-        self._path = os.path.join(directory, FILE)
+        self._directory = directory
+        self._files = KeptFiles(directory)
+        self._writer = ThreadPoolExecutor(1, "meta checkpoint")
+        self._background: _BackgroundCheckpoint | None = None
+        """While this is set, the writer thread owns the files."""
+        self.write_error = ""
+        """Why the last write of the checkpoint failed, if it did. The WAL or the leader still has what it lacks."""
+        self._after_gap = range(0)
         self._on_change = on_change
         self._on_format = on_format
         self._checkpoint_index = 0
@@ -82,31 +129,64 @@ class MetaStore:
         self._can_checkpoint = can_checkpoint
         """Whether all applied entries have taken effect. Checkpointed entries are not replayed after a crash."""
 
-    def load(self, *, discard: bool, clustered: bool, warn: Callable[[str], None]) -> None:
-        """Load the checkpoint. With `discard`, or if it is corrupt, start empty and recover the state from peers.
+    def load(self, *, discard: bool, has_peers: bool, is_required: bool, warn: Callable[[str], None]) -> None:
+        """Load the checkpoint and repair its copies. With `discard`, or if both are lost, recover it from the peers.
 
-        Corruption is fatal on a standalone node. Raise OSError on an I/O error and ValueError for an unsupported
-        format.
+        `is_required` says that the store has had both. Losing both is fatal without peers. Raise OSError on an I/O
+        error and ValueError for an unsupported format.
         """
-        try:
-            text = None if discard else read_checksummed(self._path)
-            text = None if text is None else self._keys.decrypt(text)
-        except CorruptFileError as error:
-            if not clustered:
-                raise
-            text, quarantine_path = None, quarantine_file(self._path, reason=str(error))
-            warn(
-                f"JetStream: {error}. The meta state will be recovered from peers; the file was moved to {quarantine_path}"
+        copies = _read_copies(self._directory, self._keys)
+        text = None if discard else _choose(*copies).state
+        damaged = _find_damaged(copies, is_required=is_required and not discard)
+        if damaged and text is None and not has_peers:
+            raise CorruptFileError(
+                f"{', and '.join(stored.problem for stored in damaged)}. Restore one of these files from a backup, "
+                "or save the streams with `natsfleet store export` and start on an empty store_dir"
             )
+        for stored in damaged:
+            remedy = "The meta state will be recovered from peers" if text is None else "Its other copy is used"
+            warn(f"JetStream: {stored.set_aside()}. {remedy}")
         if text is not None:
             self._file_format = self.machine.restore(text)
             if problem := self.format_problem():
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
-        self._store.report_checkpoint(self._checkpoint_index, text or self.machine.snapshot())
+        text = text or self.machine.snapshot()
+        # A discarded checkpoint stays until the peers have supplied a new one.
+        if all(copy.state == text or (discard and copy.state is not None) for copy in copies):
+            for name, copy in zip(FILES, copies, strict=True):
+                self._files.keep(name, copy.stored.text or "")
+        else:
+            self._try_write(_choose(*copies).state or text)
+        self._store.report_checkpoint(self._checkpoint_index, text)
         self._sync_worker()
         for assignment in self.machine.assignments.values():
             self._on_change(AssignmentChange(None, assignment))
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether both copies of the checkpoint exist."""
+        return all(os.path.exists(os.path.join(self._directory, name)) for name in FILES)
+
+    def restore(self, report: Callable[[str], None]) -> None:
+        """Write the copies again that another program has changed. May raise OSError."""
+        if self._background is None or self._background.written.done():
+            self._join_background()
+            self._files.restore(report)
+
+    def reencrypt(self) -> None:
+        """Rewrite the checkpoint with the current key. May raise OSError."""
+        self._join_background()
+        # If no key reads it, the next checkpoint replaces it.
+        if (state := _choose(*_read_copies(self._directory, self._keys)).state) is not None:
+            self._write(state)
+
+    def on_entries_lost(self, *, first: int, last: int) -> None:
+        """Create no stream from the entries `first` to `last`, of which some are lost for good.
+
+        Streams are numbered in the order of their creation, so one would get the number and the files of another.
+        """
+        self._after_gap = range(first, last + 1)
 
     def format_problem(self) -> str:
         """Return an error message if this release cannot read the cluster's store format, otherwise an empty string."""
@@ -119,21 +199,49 @@ class MetaStore:
 
     def checkpoint(self) -> None:
         """Persist the meta state so that the Raft log can be compacted."""
-        if self.machine.applied == self._checkpoint_index or self._is_abandoned or not self._can_checkpoint():
+        self._join_background()
+        if not self._needs_checkpoint():
             return
         state = self.machine.snapshot(format_min=self._file_format)
         if self._try_write(state):
             self._checkpoint_index = self.machine.applied
             self._store.report_checkpoint(self._checkpoint_index, state)
 
+    def start_checkpoint(self) -> None:
+        """Like `checkpoint`, but a slow or hung disk does not block the caller. The next `restore` completes it."""
+        if self._background is None and self._needs_checkpoint():
+            state = self.machine.snapshot(format_min=self._file_format)
+            written = self._writer.submit(self._write_copies, self._keys.encrypt(state))
+            self._background = _BackgroundCheckpoint(self.machine.applied, state, written)
+
+    def _join_background(self) -> None:
+        background, self._background = self._background, None
+        if background is not None and self._succeeds(background.written.result):
+            self._checkpoint_index = background.applied
+            self._store.report_checkpoint(background.applied, background.state)
+
+    def _needs_checkpoint(self) -> bool:
+        is_outdated = self.machine.applied != self._checkpoint_index or bool(self.write_error and self.machine.applied)
+        return is_outdated and not self._is_abandoned and self._can_checkpoint()
+
+    def _write(self, state: str) -> None:
+        self._write_copies(self._keys.encrypt(state))
+
+    def _write_copies(self, text: str) -> None:
+        for name in FILES:
+            self._files.write(name, text)
+
     def _try_write(self, state: str) -> bool:
+        return self._succeeds(lambda: self._write(state))
+
+    def _succeeds(self, write: Callable[[], None]) -> bool:
         try:
-            write_checksummed(self._path, self._keys.encrypt(state))
+            write()
         except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                raise
-            return False  # the WAL keeps the entries, and the stream worker reports the full disk
-        return True
+            self.write_error = str(error)
+        else:
+            self.write_error = ""
+        return not self.write_error
 
     def _mark_format(self) -> None:
         """Raise the version of the last checkpoint, so that an older release refuses the store even after a crash.
@@ -142,21 +250,26 @@ class MetaStore:
         """
         if self._is_abandoned or self.machine.store_format <= self._file_format:
             return
+        self._join_background()
         with suppress(CorruptFileError, DecryptionError):  # the next checkpoint replaces the file
-            stored = read_meta_state(os.path.dirname(self._path), self._keys)
+            stored = read_meta_state(self._directory, self._keys)
             if not self._try_write(stored.snapshot(format_min=self.machine.store_format)):
                 return
         self._file_format = self.machine.store_format
 
     def abandon(self, reason: str) -> None:
         """Quarantine or delete the checkpoint and write no more, because this node is leaving its meta group."""
+        self._join_background()
         self._is_abandoned = True
-        with suppress(FileNotFoundError):
-            if self.machine.has_held_streams and os.path.exists(self._path):
-                quarantine_file(self._path, reason=reason)
-            else:
-                os.unlink(self._path)
-        fsync_directory(os.path.dirname(self._path))
+        self._files.release()
+        for name in reversed(FILES):
+            path = os.path.join(self._directory, name)
+            with suppress(FileNotFoundError):
+                if name == FILE and self.machine.has_held_streams and os.path.exists(path):
+                    quarantine_file(path, reason=reason)
+                else:
+                    os.unlink(path)
+        fsync_directory(self._directory)
 
     def _sync_worker(self) -> None:
         self._on_format(self._file_format)
@@ -169,18 +282,24 @@ class MetaStore:
 
     def apply(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed entry and return the stream change, if any."""
+        if index in self._after_gap and isinstance(entry, CreateStream):
+            entry = Barrier()
         change = self.machine.apply(index, entry)
         self._mark_format()
         if change is not None:
             self._on_change(change)
         self._sync_worker()
         self._signals.notify(_SIGNAL_KEY)
-        if self.machine.applied - self._checkpoint_index >= max(CHECKPOINT_ENTRIES, len(self.machine.by_group) // 2):
+        has_passed_gap = bool(self._after_gap) and self._checkpoint_index < self._after_gap.stop <= index
+        if has_passed_gap:
             self.checkpoint()
+        elif index - self._checkpoint_index >= max(CHECKPOINT_ENTRIES, len(self.machine.by_group) // 2):
+            self.start_checkpoint()
         return change
 
     def install_snapshot(self, index: int, state: str) -> None:
         """Replace the state with the leader's snapshot at `index`, and persist it."""
+        self._join_background()
         before = self.machine.by_group
         self._file_format = self.machine.restore(state)
         self.machine.applied = index
@@ -188,9 +307,9 @@ class MetaStore:
         for group in sorted({*before, *after}):
             if before.get(group) != after.get(group):
                 self._on_change(AssignmentChange(before.get(group), after.get(group)))
-        write_checksummed(self._path, self._keys.encrypt(state))
-        self._checkpoint_index = index
-        self._store.report_checkpoint(index, state)
+        if self._try_write(state):
+            self._checkpoint_index = index
+            self._store.report_checkpoint(index, state)
         self._sync_worker()
         self._signals.notify(_SIGNAL_KEY)
 

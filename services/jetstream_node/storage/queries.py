@@ -98,8 +98,12 @@ class SourceView(Struct, frozen=True):
     """The progress of a mirror or source. `active` is the time since its last activity in nanoseconds, or -1."""
 
     key: Uint64 = 0
+    index: int = 0
     config: StreamSource = StreamSource()
     seq: Uint64 = 0
+    message_seq: Uint64 = 0
+    message_time: int = 0
+    """The origin's sequence and timestamp of the last message that was copied, or 0 if they are unknown."""
     identity: str = ""
     lag: Uint64 = 0
     active: int = -1
@@ -166,8 +170,8 @@ class ConsumerStates(Query[ConsumerBackups], frozen=True, tag="states"):
 class Sources(Query[SourceViews], frozen=True, tag="copies"):
     """Get the progress of the mirror or of each source."""
 
-    name: str = ""
-    """Limits the result to the origins of this name."""
+    like: StreamSource | None = None
+    """Limits the result to the sources with this origin, these filters and these transforms."""
 
 
 class FollowerProgress(Struct, frozen=True):

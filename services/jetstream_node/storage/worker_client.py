@@ -39,6 +39,7 @@ from services.shared.engine.stream_events import (
     WalStatusChanged,
 )
 from services.shared.engine.streams import StreamIdentity, StreamWorker
+from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 
 EVENTS_MAX: Final = 512
@@ -144,7 +145,8 @@ class WorkerClient:
             case ArchiveChunk(request_id, next_seq, data):
                 self._resolve(request_id, (next_seq, data))
             case StreamNotification(group, text):
-                notify(group, msgspec.json.decode(text, type=Notification))
+                with Boundary(self._log, "a stream notification"):
+                    notify(group, msgspec.json.decode(text, type=Notification))
             case MetaEntryCommitted(index, data):
                 entry = json.loads(data)
                 proposer = entry.pop("by", [0, 0])
@@ -240,6 +242,10 @@ class WorkerClient:
 
     def led_totals(self, account: int) -> str:
         return self._worker.led_totals(account)
+
+    def stalled_s(self) -> float:
+        """Return for how long a slow or hung disk has been delaying the worker."""
+        return self._worker.stalled_s()
 
     def operate_nowait(self, operation: Operation) -> None:
         self._worker.operate(operation)

@@ -88,6 +88,8 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
             f"{state['bytes']} bytes, {state['consumer_count']} consumers, in {replica.path}",
             flush=True,
         )
+        if lost := state.get("lost"):
+            print(f"  {len(lost['msgs'])} message(s) were declared lost, from sequence {lost['msgs'][0]}")
         if arguments.command == "export":
             _export(store, replica, arguments.target)
         elif arguments.command == "verify":

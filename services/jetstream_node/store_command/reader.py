@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.jetstream_node.meta.entries import LEGACY_NODE_ID, decode_entry
+from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.encoding import to_json
@@ -23,7 +23,7 @@ from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import FILE as NODE_FILE
-from services.jetstream_node.storage.node_file import parse_node_file
+from services.jetstream_node.storage.node_file import inspect_node_file
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.offline import OfflineStore
 from services.shared.files.atomic_write import CorruptFileError, read_checksummed
@@ -63,13 +63,13 @@ class StoreReader:
         self._directory = directory
         self._findings: list[str] = []
         keys = self._read_keys(settings)
-        self._node = parse_node_file(text).node_id if (text := self._read(NODE_FILE)) else LEGACY_NODE_ID
+        self._node, problems = inspect_node_file(directory, keys)
+        self._findings += problems
         self._store = OfflineStore(directory, self._node, keys.for_engine())
         try:
             self._machine = read_meta_state(directory, keys)
-        except CorruptFileError as error:
+        except CorruptFileError:  # among the problems
             self._machine = MetaStateMachine()
-            self._findings.append(str(error))
         for index, data in self._store.meta_entries(self._machine.applied):
             self._machine.apply(index, decode_entry(json.loads(data)))
 
@@ -136,13 +136,11 @@ class StoreReader:
     def read_chunks(self) -> Iterator[Chunk]:
         """Yield all messages of the open replica, verifying checksums.
 
-        Corrupt messages are skipped and recorded as findings.
+        Damaged messages are left out and recorded as findings. An error of the operating system is raised.
         """
         chunk = Chunk(1, b"")
         while chunk.next_seq:
             yield (chunk := Chunk(*self._store.archive(chunk.next_seq, CHUNK_BYTES)))
-        if lost := self.info().state.get("lost"):
-            self._findings.append(f"{len(lost['msgs'])} message(s) are damaged, from sequence {min(lost['msgs'])}")
 
 
 @contextmanager

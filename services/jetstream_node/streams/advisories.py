@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from msgspec import Struct, field, to_builtins
 
 from services.jetstream_node.streams.subjects import short_hash
+from services.shared.engine.operations import SequenceRange
 from services.shared.wire.json_text import encode_large_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
@@ -112,6 +113,16 @@ def stream_recovered(account: str, stream: str, *, server: str, last: int) -> Ad
         kind="stream_recovered",
         account=account,
         payload={"stream": stream, "server": server, "last_index": last},
+    )
+
+
+def messages_lost(account: str, stream: str, *, count: int, ranges: Iterable[SequenceRange]) -> Advisory:
+    """No replica could read these messages, and the stream has removed them."""
+    return Advisory(
+        subject=f"{_PREFIX}.STREAM.MESSAGES_LOST.{stream}",
+        kind="stream_messages_lost",
+        account=account,
+        payload={"stream": stream, "count": count, "ranges": [[each.first, each.last] for each in ranges]},
     )
 
 

@@ -10,6 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from graphlib import CycleError, TopologicalSorter
+from itertools import product
 from typing import Final
 
 from msgspec import Struct
@@ -21,9 +22,10 @@ from services.shared.subjects.tokens import covers, overlap
 from services.shared.subjects.transform import local_filter
 
 _FLOWS_MAX: Final = 10_000
-"""Bounds the search. Streams that source each other in more ways than this count as a cycle."""
+"""Bounds the search, with two more for each filter. Streams that source each other in more ways count as a cycle."""
 _STEPS_MAX: Final = 200_000
 """Bounds the filters and transforms that the search applies, in the same way."""
+_STEPS_PER_FILTER: Final = 8
 _SPLITS_TOKEN: Final = re.compile(r"(?i)\{\{\s*(split|slice).*")
 
 
@@ -32,6 +34,17 @@ class _Edge(Struct, frozen=True):
 
     destination: StreamConfig
     source: StreamSource
+
+
+class _Filter(Struct, frozen=True):
+    """The filter or one transform of an edge."""
+
+    destination: StreamConfig
+    transform: SubjectTransformConfig
+
+    @property
+    def subjects(self) -> str:
+        return self.transform.src or ">"
 
 
 class _Flow(Struct, frozen=True):
@@ -78,33 +91,49 @@ def _takes_own_messages(closing: list[_Edge]) -> bool:
 
 def _circulates(stream: str, edges: Mapping[str, list[_Edge]]) -> bool:
     """Return whether a subject passes the filters and transforms of a ring any number of times."""
+    filters = {origin: list(_list_filters(leaving)) for origin, leaving in edges.items()}
     graph: dict[_Flow, set[_Flow]] = {}
-    pending, steps = {_Flow(stream, ">")}, 0
-    while pending and len(graph) < _FLOWS_MAX and steps < _STEPS_MAX:
-        flow = pending.pop()
-        steps += sum(len(edge.source.subject_transforms) or 1 for edge in edges[flow.stream])
-        graph[flow] = {
-            _Flow(edge.destination.name, subjects)
-            for edge in edges[flow.stream]
-            for subjects in _follow(flow.subjects, edge)
-        }
-        pending.update(successor for successor in graph[flow] if successor not in graph)
+    pending = {_Flow(stream, ">")}
+    count = sum(map(len, filters.values()))
+    flows_max, steps_left = _FLOWS_MAX + 2 * count, _STEPS_MAX + _STEPS_PER_FILTER * count
+    while pending:
+        arrived = defaultdict[str, list[_Flow]](list)
+        for flow in pending:
+            graph[flow] = set()
+            arrived[flow.stream].append(flow)
+        for origin, flows in arrived.items():
+            wanted = filters.get(origin, [])
+            steps_left -= len(wanted)
+            for group in find_overlaps([flow.subjects for flow in flows], [each.subjects for each in wanted]):
+                steps_left -= len(group.left) * len(group.right)
+                if steps_left < 0:
+                    return True
+                for flow, taken in product((flows[at] for at in group.left), (wanted[at] for at in group.right)):
+                    graph[flow].update(_follow(flow.subjects, taken))
+        pending = {successor for flow in pending for successor in graph[flow] if successor not in graph}
+        if pending and (len(graph) >= flows_max or steps_left < 0):
+            return True
     try:
         TopologicalSorter(graph).prepare()
     except CycleError:
         return True
-    return bool(pending)
+    return False
 
 
-def _follow(subjects: str, edge: _Edge) -> Iterator[str]:
-    """Yield filters that cover the subjects under which the destination stores messages on `subjects`."""
-    own = edge.destination.subject_transform
-    for transform in edge.source.subject_transforms or [SubjectTransformConfig(src=edge.source.filter_subject)]:
-        for mapped in _map(subjects, transform):
-            if own is not None:
-                yield from _map(mapped, own)
-            if own is None or not covers(own.src or ">", mapped):
-                yield mapped
+def _list_filters(edges: list[_Edge]) -> Iterator[_Filter]:
+    for edge in edges:
+        for transform in edge.source.subject_transforms or [SubjectTransformConfig(src=edge.source.filter_subject)]:
+            yield _Filter(edge.destination, transform)
+
+
+def _follow(subjects: str, taken: _Filter) -> Iterator[_Flow]:
+    """Yield flows that cover the subjects under which the destination stores messages on `subjects`."""
+    name, own = taken.destination.name, taken.destination.subject_transform
+    for mapped in _map(subjects, taken.transform):
+        if own is not None:
+            yield from (_Flow(name, stored) for stored in _map(mapped, own))
+        if own is None or not covers(own.src or ">", mapped):
+            yield _Flow(name, mapped)
 
 
 def _map(subjects: str, transform: SubjectTransformConfig) -> Iterator[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -10,6 +11,22 @@ from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.wire.json_text import encode_json
+
+
+class SourceKey(NamedTuple):
+    """Identifies a source within its stream, whatever its start position and encoding."""
+
+    name: str
+    api: str
+    consumer: str
+    filter_subject: str
+    transforms: tuple[str, ...]
+
+
+def build_key(source: StreamSource) -> SourceKey:
+    """Return the key of a source."""
+    transforms = tuple([subject for each in source.subject_transforms for subject in (each.src, each.dest)])
+    return SourceKey(source.name, source.external.api, source.consumer.name, source.filter_subject, transforms)
 
 
 def list_sources(config: StreamConfig) -> list[StreamSource]:
@@ -38,12 +55,17 @@ def keep_encoding(sources: Sequence[StreamSource], stored: Sequence[StreamSource
 
     A source's progress and its consumer's name are keyed by its JSON, so another encoding would start it over.
     """
-    known = {_encode_without_start(source): source for source in stored}
-    kept = []
-    for source in map(canonicalize, sources):
-        old = known.get(_encode_without_start(source), source)
-        kept.append(old if canonicalize(old) == source else replace(source, external=old.external))
-    return kept
+    known = {build_key(source): source for source in stored}
+    return [_keep_encoding(source, known.get(build_key(source))) for source in map(canonicalize, sources)]
+
+
+def _keep_encoding(source: StreamSource, old: StreamSource | None) -> StreamSource:
+    if old is None:
+        return source
+    if old == source or canonicalize(old) == source:
+        return old
+    has_only_new_start = _encode_without_start(old) == _encode_without_start(source)
+    return replace(source, external=old.external) if has_only_new_start else source
 
 
 def _encode_without_start(source: StreamSource) -> bytes:

@@ -6,13 +6,10 @@ delivers nothing and follows no source.
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
+from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
-
-STAGED_KEY: Final = "natsfleet.migrating"
 
 
 def is_staged(config: StreamConfig) -> bool:

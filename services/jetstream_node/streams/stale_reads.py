@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from services.jetstream_node.schema.errors import invalid_stream
+from services.jetstream_node.schema.metadata_keys import STALE_READS_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
-
-STALE_READS_KEY: Final = "natsfleet.stale_reads"
 
 
 def allows_stale_reads(config: StreamConfig) -> bool:

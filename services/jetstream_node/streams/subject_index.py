@@ -15,7 +15,7 @@ class _Node:
 
     def __init__(self) -> None:
         self.children: dict[str, _Node] = {}
-        self.streams: list[str] = []
+        self.streams: dict[str, None] = {}
         """The streams that have a subject which ends here."""
 
 
@@ -40,7 +40,7 @@ class SubjectIndex:
                     node.children[token] = _Node()
                     self._nodes += 1
                 node = node.children[token]
-            node.streams.append(stream)
+            node.streams[stream] = None
 
     def remove(self, stream: str, subjects: Iterable[str]) -> None:
         """Remove a stream that was added with these subjects."""
@@ -48,7 +48,7 @@ class SubjectIndex:
             path = [self._root]
             for token in tokens:
                 path.append(path[-1].children[token])
-            path[-1].streams.remove(stream)
+            del path[-1].streams[stream]
             while len(path) > 1 and not path[-1].streams and not path[-1].children:
                 path.pop()
                 del path[-1].children[tokens[len(path) - 1]]

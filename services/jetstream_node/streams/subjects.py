@@ -54,15 +54,19 @@ def iter_consumer_subscriptions(
 ) -> Iterator[Subscription]:
     """Yield a consumer's pull, ack and flow control subscriptions.
 
+    Routers send holds below the ack subject, so a consumer without acks still subscribes to those (ADR-0045).
     If the account `restricts_reads`, routers return withheld deliveries on the ack subject, whatever the ack policy.
     """
     tag = stream.group << GROUP_BITS
     name = f"{stream.name}.{consumer.name}"
     for prefix in api_prefixes(domain):
         yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
-    if restricts_reads or consumer.config.ack_policy in ("all", "explicit"):
-        yield account.number, f"$JS.ACK.{name}.>", "", tag | ACK
-        yield account.number, f"$JS.ACK.{domain or '_'}.{_hash_account(account.name)}.{name}.>", "", tag | ACK
+    takes_acks = consumer.config.ack_policy in ("all", "explicit")
+    for prefix in (f"$JS.ACK.{name}", f"$JS.ACK.{domain or '_'}.{_hash_account(account.name)}.{name}"):
+        if takes_acks or restricts_reads:
+            yield account.number, f"{prefix}.>", "", tag | ACK
+        if not takes_acks:
+            yield account.number, f"{prefix}.HOLD", "", tag | ACK
     if consumer.config.flow_control:
         yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW
         yield account.number, f"$JS.FC.{domain or '_'}.{_hash_account(account.name)}.{name}.*", "", tag | FLOW

@@ -17,11 +17,12 @@ from services.jetstream_node.schema.config import (
 )
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
+from services.jetstream_node.schema.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
 from services.jetstream_node.schema.stream_config import StreamConfig, SubjectTransformConfig
 from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.source_validation import check_mirror_update, check_sources, resolve_origins
-from services.jetstream_node.streams.staging import STAGED_KEY, is_staged
+from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.stale_reads import check_stale_reads
 from services.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
@@ -98,6 +99,14 @@ def check_creatable(config: StreamConfig) -> None:
         raise invalid_stream("stream configuration for create can not be sealed")
     if config.mirror_direct and config.mirror is None:
         raise invalid_stream("stream has no mirror but does have mirror direct")
+
+
+def check_metadata_keys(config: StreamConfig, *, old: StreamConfig | None = None) -> None:
+    """Reject an unknown `natsfleet.` key that a create or an update adds. A migration copies metadata as it is."""
+    if is_staged(old or config):
+        return
+    if problem := describe_new_unknown_key(config.metadata, known=STREAM_KEYS, existing=old.metadata if old else ()):
+        raise invalid_stream(f"invalid stream metadata: {problem}")
 
 
 def check_replicas(config: StreamConfig, *, standalone: bool) -> None:
@@ -310,6 +319,7 @@ def validate_update(old: StreamConfig, new: StreamConfig) -> StreamConfig:
         raise invalid_stream("stream configuration name must match original")
     if is_staged(new) and not is_staged(old):
         raise invalid_stream(f"stream configuration update can not add the metadata key {STAGED_KEY}")
+    check_metadata_keys(new, old=old)
     if new.storage != old.storage:
         raise invalid_stream("stream configuration update can not change storage type")
     if new.retention != old.retention and "workqueue" in (new.retention, old.retention):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-import msgspec
 import trio
 
 from services.shared.engine.forwarding import ForwardingEngine
@@ -15,6 +14,7 @@ from services.shared.role_link.handover import FIRST_LINK_CID, link_handover
 from services.shared.role_link.info import JetStreamInfo, RouterInfo, info_line
 from services.shared.role_link.trio_dialer import dial_router
 from services.shared.telemetry.log import Logger
+from services.shared.wire.untrusted_json import decode_json
 
 
 class RouterLink:
@@ -48,7 +48,7 @@ class RouterLink:
 
     def on_info(self, text: bytes) -> None:
         """Handle an INFO line from the router."""
-        self.info = msgspec.json.decode(text, type=RouterInfo)
+        self.info = decode_json(text, RouterInfo)
         self.info_received.set()
 
     def on_closed(self, reason: str) -> None:

@@ -20,3 +20,5 @@ RPC_TAG: Final = 5 << 32
 """RPC requests from peers."""
 USAGE_TAG: Final = 6 << 32
 """Stream sizes from peers."""
+LOAD_ACCOUNT_TAG: Final = 7 << 32
+"""Requests to load an account."""

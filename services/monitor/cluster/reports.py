@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 import msgspec
 
 from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.monitor.system.shapes import instance_of
 from services.shared.system.reports import JetStreamReport, RouterReport
+
+ROUTER_REPORT: Final = instance_of(RouterReport)
+JETSTREAM_REPORT: Final = instance_of(JetStreamReport)
 
 
 async def fetch_router_report(servers: ServerQueryClient, server: ServerRef) -> RouterReport | None:
     """Return a server's `NODEZ` report, or None if it is a nats-server or does not respond."""
-    response = await servers.query_one("NODEZ", {}, server)
-    return None if response.error else msgspec.json.decode(response.raw_json, type=RouterReport)
+    response = await servers.query_one("NODEZ", {}, server, ROUTER_REPORT)
+    return None if response.error else msgspec.convert(response.data, RouterReport)
 
 
 async def fetch_jetstream_reports(
@@ -25,8 +30,8 @@ async def fetch_jetstream_reports(
     """
 
     async def fetch(server: ServerRef) -> list[JetStreamReport]:
-        response = await servers.query_one("GROUPZ", {"account": account, "stream": stream}, server)
-        return [] if response.error else [msgspec.json.decode(response.raw_json, type=JetStreamReport)]
+        response = await servers.query_one("GROUPZ", {"account": account, "stream": stream}, server, JETSTREAM_REPORT)
+        return [] if response.error else [msgspec.convert(response.data, JetStreamReport)]
 
     local = await fetch(servers.local)
     peers = [

@@ -7,6 +7,8 @@ from typing import Final
 
 import msgspec
 
+from services.monitor.system.shapes import instance_of, record
+
 HEARTBEAT_TIMEOUT_NS: Final = 15_000_000_000
 """An origin stream sends a heartbeat every second; after this long without one it counts as disconnected."""
 
@@ -39,6 +41,10 @@ class Source(msgspec.Struct, frozen=True):
 class _Stream(msgspec.Struct, frozen=True):
     sources: list[Source] = []
     mirror: Source | None = None
+
+
+STREAM_SOURCES: Final = record({}, sources=instance_of(list[Source]), mirror=instance_of(Source | None))
+"""The shape that `parse_sources` needs."""
 
 
 def parse_sources(stream_detail: Mapping[str, object]) -> list[Source]:

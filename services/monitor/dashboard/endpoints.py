@@ -11,6 +11,7 @@ import msgspec
 from starlette.requests import Request
 
 from services.monitor.cluster.reports import fetch_jetstream_reports, fetch_router_report
+from services.monitor.dashboard import shapes
 from services.monitor.dashboard.cluster import build_cluster_stats
 from services.monitor.dashboard.page import render_dashboard
 from services.monitor.dashboard.stats import (
@@ -63,13 +64,16 @@ class Dashboard:
     async def _collect_stats(self) -> dict[str, Any]:
         query = self._servers.query
         statistics, health, accounts, streams, varz = await asyncio.gather(
-            query("STATSZ", server=ALL_SERVERS),
-            query("HEALTHZ", server=ALL_SERVERS),
-            query("ACCSTATZ", server=ALL_SERVERS),
+            query("STATSZ", server=ALL_SERVERS, shape=shapes.STATSZ),
+            query("HEALTHZ", server=ALL_SERVERS, shape=shapes.HEALTHZ),
+            query("ACCSTATZ", server=ALL_SERVERS, shape=shapes.ACCSTATZ),
             query(
-                "JSZ", {"streams": True, "consumer": self._consumer_count <= CONSUMER_DETAILS_MAX}, server=ALL_SERVERS
+                "JSZ",
+                {"streams": True, "consumer": self._consumer_count <= CONSUMER_DETAILS_MAX},
+                server=ALL_SERVERS,
+                shape=shapes.JSZ,
             ),
-            query("VARZ"),
+            query("VARZ", shape=shapes.VARZ),
         )
         self._consumer_count = count_consumers(streams)
         servers = build_server_stats(statistics, health)
@@ -85,7 +89,7 @@ class Dashboard:
         if slow_count != self._slow_count:
             options = {"state": 1, "sort": "stop", "limit": CLOSED_CONNECTIONS_MAX, "auth": True}
             self._slow_consumers, self._slow_count = (
-                list_slow_consumers(await query("CONNZ", options, server=ALL_SERVERS)),
+                list_slow_consumers(await query("CONNZ", options, server=ALL_SERVERS, shape=shapes.CONNZ)),
                 slow_count,
             )
         return {

@@ -30,7 +30,7 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
     yield from _collect_disk(report.disk)
     encryption = report.encryption
     for name, help_text, value in (
-        ("storage_failing", "1 if the disk is full or writes are failing.", bool(report.storage_error)),
+        ("storage_failing", "1 if the disk is full, failing, slow or hung.", bool(report.storage_error)),
         ("store_format", "Finalized store format version.", report.store_format),
         ("encryption_pending", "1 until all files are authenticated under the current key.", encryption.is_pending),
         ("encryption_pending_streams", "Streams whose files remain to be rewritten.", encryption.streams_pending),

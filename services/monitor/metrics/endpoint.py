@@ -19,6 +19,7 @@ from services.monitor.system.client import (
     ServerQueryClient,
     ServerReply,
 )
+from services.monitor.system.shapes import Shape
 from services.monitor.web.endpoints import HTTP_REQUESTS
 from services.monitor.web.responses import HttpResponse, render_error
 
@@ -83,6 +84,11 @@ class MetricsEndpoint:
             "jsz": {"consumer": True, "config": True, "raft": True},
         }
         self._processes = processes
+        self._internal_errors = 0
+
+    def count_internal_error(self) -> None:
+        """Count an internal error of the monitor itself."""
+        self._internal_errors += 1
 
     async def serve(self, request: Request) -> HttpResponse:
         """Return the metrics of this node, or of the one named by the `server` parameter."""
@@ -105,17 +111,20 @@ class MetricsEndpoint:
         from services.monitor.metrics import exposition, native
 
         is_local = server in ("", self._servers.local.name, self._servers.local.id)
-        metrics = native.collect_metrics(views, self._processes() if is_local else ())
+        processes, errors = (self._processes(), {"monitor": self._internal_errors}) if is_local else ((), {})
+        metrics = native.collect_metrics(views, processes, internal_errors=errors)
         use_openmetrics = "application/openmetrics-text" in request.headers.get("accept", "")
         return HttpResponse(200, *exposition.encode_metrics(metrics, use_openmetrics=use_openmetrics))
 
     async def _render_exporter_metrics(self, server: str, prefix: str) -> HttpResponse:
         views = await self._fetch_views(EXPORTER_VIEWS, server)
         account_names = views["accountz"].get("accounts", [])[:ACCOUNTS_MAX]
-        details = [await self._query("accountz", server, {"account": name}) for name in account_names]
-        accounts = [reply.data["account_detail"] for reply in details if not reply.error]  # skip just-removed accounts
-        from services.monitor.metrics import exporter, exposition
+        from services.monitor.metrics import exporter, exposition, shapes
 
+        details = [
+            await self._query("accountz", server, {"account": name}, shapes.ACCOUNT_DETAIL) for name in account_names
+        ]
+        accounts = [reply.data["account_detail"] for reply in details if not reply.error]  # skip just-removed accounts
         collector = exporter.ExporterMetrics(prefix=prefix, server_id=views["varz"]["server_id"])
         # The exporter's metric names are not valid OpenMetrics.
         return HttpResponse(200, *exposition.encode_metrics(collector.collect(views, accounts), use_openmetrics=False))
@@ -124,13 +133,15 @@ class MetricsEndpoint:
         return {name: await self._fetch_view(name, server) for name in names}
 
     async def _fetch_view(self, name: str, server: str) -> Any:
-        reply = await self._query(name, server, self._options.get(name, {}))
+        from services.monitor.metrics.shapes import VIEW_SHAPES
+
+        reply = await self._query(name, server, self._options.get(name, {}), VIEW_SHAPES[name])
         if reply.code == UNAVAILABLE and name in OPTIONAL_VIEWS:
             return OPTIONAL_VIEWS[name]
         if reply.error:
             raise ScrapeError(f"{name} of {reply.server.name}: {reply.error}")
         return reply.data
 
-    async def _query(self, name: str, server: str, options: Mapping[str, Any]) -> ServerReply:
-        [reply] = await self._servers.query(name.upper(), options, server=server)
+    async def _query(self, name: str, server: str, options: Mapping[str, Any], shape: Shape) -> ServerReply:
+        [reply] = await self._servers.query(name.upper(), options, server=server, shape=shape)
         return reply

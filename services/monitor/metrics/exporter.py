@@ -180,7 +180,7 @@ def _flatten(view: View, *parents: str) -> Iterator[tuple[tuple[str, ...], str |
         if isinstance(value, Mapping):
             yield from _flatten(value, *path)
         elif (isinstance(value, int | float) and not isinstance(value, bool)) or (
-            isinstance(value, str) and key in _STRING_FIELDS | _TIMESTAMP_FIELDS
+            isinstance(value, str) and (key in _STRING_FIELDS or (key in _TIMESTAMP_FIELDS and not parents))
         ):
             yield path, value
 

@@ -41,20 +41,29 @@ _CERTIFICATES: Final = {
 }
 
 
-def collect_metrics(views: Views, processes: Iterable[RoleUsage]) -> list[Metric]:
-    """Return all metrics of a node. `views` holds the responses named in `NATIVE_VIEWS`."""
+def collect_metrics(
+    views: Views, processes: Iterable[RoleUsage], *, internal_errors: Mapping[str, int]
+) -> list[Metric]:
+    """Return all metrics of a node. `views` holds the responses named in `NATIVE_VIEWS`.
+
+    `internal_errors` has the counts, by role, that the router does not report.
+    """
     metrics = [family for collector in COLLECTORS for family in collector(views)]
     # Separately started roles report their own processes.
     by_role: dict[str, RoleUsage | Process] = {}
     if views.get("nodez"):
         router = msgspec.convert(views["nodez"], RouterReport)
         metrics += collect_router_metrics(router)
+        internal_errors = {**router.internal_errors, **internal_errors}
         by_role |= {process.role: process for process in router.processes}
     if views.get("groupz"):
         jetstream = msgspec.convert(views["groupz"], JetStreamReport)
         metrics += collect_replication_metrics(jetstream)
         by_role |= {jetstream.process.role: jetstream.process} if jetstream.process else {}
     metrics += _collect_processes(list((by_role | {process.role: process for process in processes}).values()))
+    help_text = "Unexpected exceptions that ended a connection, a request or the handling of a record."
+    errors: list[Row] = [({"role": role.removesuffix("_node")}, count) for role, count in internal_errors.items()]
+    metrics.append(build_metric("counter", "natsfleet_internal_errors_total", help_text, errors))
     metrics.append(_collect_omitted(views))
     return metrics
 

@@ -31,6 +31,7 @@ _NODE_METRICS: Final = (
     ("storage_bytes", "Disk space used by streams.", "storage"),
 )
 _INCIDENT_METRICS: Final = (
+    ("damaged_replicas", "Replicas with unrepaired damage or read errors.", "damaged_replicas"),
     ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
     ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
 )
@@ -72,10 +73,13 @@ def collect_stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
     incidents = jsz.get("incidents", {})
     for name, help_text, key in _INCIDENT_METRICS:
         yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, incidents.get(key, 0))])
-    recoveries = [(NO_LABELS, incidents.get("recoveries", 0))]
-    yield build_metric(
-        "counter", "natsfleet_jetstream_recoveries_total", "Groups recovered after a lost quorum.", recoveries
-    )
+    for key, help_text in (
+        ("recoveries", "Groups recovered after a lost quorum."),
+        ("repaired_messages", "Damaged messages that were replaced with a copy."),
+        ("lost_messages", "Messages that were declared lost because no replica could read them."),
+    ):
+        samples = [(NO_LABELS, incidents.get(key, 0))]
+        yield build_metric("counter", f"natsfleet_jetstream_{key}_total", help_text, samples)
     yield from _collect_accounts(jsz.get("account_details", ()))
     streams = list_leader_streams(views)
     yield from _collect_streams(streams[:ROWS_MAX])

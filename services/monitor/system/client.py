@@ -10,12 +10,16 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
 
 from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler
 from services.monitor.system.raw_json import join_object, split_object
+from services.monitor.system.shapes import Shape, list_of, or_empty, record, text
 from services.shared.process.role_plan import Identity
+from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json, parse_json
 
 ALL_SERVERS: Final = "*"
 """The `server` value that selects every server."""
@@ -27,7 +31,11 @@ ACCOUNT_STATISTICS: Final = "ACCSTATZ"
 """Statistics for all accounts on a server. This request has no per-server subject, so it is always broadcast."""
 _BROADCAST_ONLY_SUBJECTS: Final = {ACCOUNT_STATISTICS: "$SYS.REQ.ACCOUNT.PING.STATZ"}
 NOT_FOUND: Final = 404
+BAD_GATEWAY: Final = 502
 UNAVAILABLE: Final = 503
+ERROR_STATUSES: Final = range(400, 600)
+
+_SERVERS: Final = or_empty(record({}, servers=list_of(record({"id": text, "name": text}))))
 
 
 class Link(Protocol):
@@ -48,17 +56,34 @@ class ServerRef(Struct, frozen=True):
 
 
 class ServerReply(Struct, frozen=True, kw_only=True):
-    """A server's reply: undecoded JSON, or an `error` with its `code` (503 if the server did not respond)."""
+    """A server's reply: undecoded JSON, or an `error` with its `code`.
+
+    The code is 503 if the server did not respond, and 502 if its reply is malformed. `checked` is the decoded JSON if
+    the query had a shape.
+    """
 
     server: ServerRef
     raw_json: bytes = b"null"
     error: str = ""
     code: int = 0
+    checked: object = UNSET
 
     @property
     def data(self) -> Any:
-        """The decoded JSON. It is not cached, because most replies are forwarded without decoding."""
-        return json.loads(self.raw_json)
+        """The decoded JSON. Most replies are forwarded without decoding."""
+        return parse_json(self.raw_json, bytes_max=BULK_BYTES_MAX) if self.checked is UNSET else self.checked
+
+
+class _Error(Struct, frozen=True):
+    description: str
+    code: int = 500
+
+
+class _Sender(Struct, frozen=True):
+    """A reply names its server in a block, or at the top level."""
+
+    id: str = ""
+    server: _Sender | None = None
 
 
 class NoSuchServerError(LookupError):
@@ -73,63 +98,71 @@ class ServerQueryClient:
         self.local = ServerRef(identity.server_id, identity.server_name or identity.server_id)
 
     async def query(
-        self, request_name: str, options: Mapping[str, Any] | None = None, *, server: str = ""
+        self,
+        request_name: str,
+        options: Mapping[str, Any] | None = None,
+        *,
+        server: str = "",
+        shape: Shape | None = None,
     ) -> list[ServerReply]:
         """Send a system request such as VARZ or CONNZ with the given options.
 
         `server` is a name, an ID, or `*` for all servers, and defaults to the local router. The local reply comes
         first, then the others by name. Raises only NoSuchServerError: a server that does not respond yields a reply
-        with an error.
+        with an error, and so does one whose data lacks the `shape`. A caller that reads the data must give one.
         """
         body = {name: value for name, value in (options or {}).items() if value}
         if server in ("", self.local.id, self.local.name):
-            return [await self.query_one(request_name, body, self.local)]
+            return [await self.query_one(request_name, body, self.local, shape)]
         servers = await self.list_servers()
         if server == ALL_SERVERS:
-            return await self._query_all(request_name, body, servers)
+            return await self._query_all(request_name, body, servers, shape)
         matches = [target for target in servers if server in (target.name, target.id)]
         if not matches:
             names = ", ".join(target.name for target in servers)
             raise NoSuchServerError(f"Unknown server {server}; known servers: {names}")
-        return [await self.query_one(request_name, body, matches[0])]
+        return [await self.query_one(request_name, body, matches[0], shape)]
 
     async def list_servers(self) -> list[ServerRef]:
         """Return the local server, then the others sorted by name.
 
         If the router does not respond, return only the local server.
         """
-        reply = await self.query_one("SERVERZ", {}, self.local)
+        reply = await self.query_one("SERVERZ", {}, self.local, _SERVERS)
         others = [ServerRef(entry["id"], entry["name"]) for entry in (reply.data or {}).get("servers", ())]
         return [self.local, *sorted(others, key=lambda target: (target.name, target.id))]
 
-    async def query_one(self, request_name: str, body: Mapping[str, Any], target: ServerRef) -> ServerReply:
+    async def query_one(
+        self, request_name: str, body: Mapping[str, Any], target: ServerRef, shape: Shape | None = None
+    ) -> ServerReply:
         """Send a request to one server whose ID is known."""
         if request_name in _BROADCAST_ONLY_SUBJECTS:
             return (
-                await self._query_all(request_name, {**body, "server_name": target.name, "exact_match": True}, [target])
+                await self._query_all(
+                    request_name, {**body, "server_name": target.name, "exact_match": True}, [target], shape
+                )
             )[0]
+        if not is_valid_literal_subject(target.id):  # the ID comes from another server's message
+            return ServerReply(server=target, error="the server has an invalid ID", code=BAD_GATEWAY)
         timeout_s = LOCAL_TIMEOUT_S if target == self.local else REMOTE_TIMEOUT_S
         try:
             subject = f"$SYS.REQ.SERVER.{target.id}.{request_name}"
             payload = await self._link.request(subject, json.dumps(body).encode(), timeout_s=timeout_s)
         except (LinkLostError, LinkTimeoutError) as error:
             is_jetstream_down = isinstance(error, NoRespondersError) and request_name in STREAM_ENDPOINTS
-            text = "JetStream is not available" if is_jetstream_down else str(error)
-            return ServerReply(server=target, error=text, code=UNAVAILABLE)
-        return _parse_reply(split_object(payload), target)
+            reason = "JetStream is not available" if is_jetstream_down else str(error)
+            return ServerReply(server=target, error=reason, code=UNAVAILABLE)
+        return parse_reply(payload, target, shape)
 
     async def _query_all(
-        self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef]
+        self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef], shape: Shape | None
     ) -> list[ServerReply]:
         expected = {target.id: target for target in servers}
         replies: dict[str, ServerReply] = {}
 
         def on_reply(payload: bytes) -> bool:
-            message = split_object(payload)
-            block = split_object(message["server"]) if "server" in message else message
-            target = expected.get(json.loads(block.get("id", b'""')))
-            if target is not None:
-                replies[target.id] = _parse_reply(message, target)
+            if (target := expected.get(_find_sender(payload))) is not None:
+                replies[target.id] = parse_reply(payload, target, shape)
             return len(replies) == len(expected)
 
         failure = f"no response within {REMOTE_TIMEOUT_S:g} s"
@@ -144,11 +177,34 @@ class ServerQueryClient:
         ]
 
 
-def _parse_reply(message: Mapping[str, bytes], target: ServerRef) -> ServerReply:
+def _find_sender(payload: bytes) -> str:
+    """Return the ID of the server that a reply claims to come from, or an empty string."""
+    try:
+        sender = decode_json(payload, _Sender, bytes_max=BULK_BYTES_MAX)
+    except InvalidJsonError:
+        return ""
+    return (sender.server or sender).id
+
+
+def parse_reply(payload: bytes, target: ServerRef, shape: Shape | None) -> ServerReply:
+    """Parse a reply. If it is malformed or its data lacks the shape, return an error instead."""
+    try:
+        reply = _unwrap(split_object(payload), target)
+        if shape is None or reply.error:
+            return reply
+        if shape(data := reply.data):
+            return replace(reply, checked=data)
+        problem = "a field is missing or has an invalid value"
+    except InvalidJsonError as error:
+        problem = str(error)
+    return ServerReply(server=target, error=f"malformed reply: {problem}", code=BAD_GATEWAY)
+
+
+def _unwrap(message: Mapping[str, bytes], target: ServerRef) -> ServerReply:
     """Build a reply from its raw JSON fields. The payload is in `data`, in `statsz`, or at the top level."""
-    error = json.loads(message.get("error", b"null"))
-    if error:
-        return ServerReply(server=target, error=str(error["description"]), code=error.get("code", 500))
+    if (error := decode_json(message.get("error", b"null"), _Error | None)) is not None:
+        code = error.code if error.code in ERROR_STATUSES else BAD_GATEWAY
+        return ServerReply(server=target, error=error.description or "unknown error", code=code)
     if "server" not in message:
         return ServerReply(server=target, raw_json=join_object(message))
     return ServerReply(

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable
 from socket import socket
 from typing import Final
 
+from services.shared.wire.message_line import parse_message_line, split_line
+
 LINE_BYTES_MAX: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 512 * 1024 * 1024
 IN_FLIGHT_MAX: Final = 64
@@ -53,12 +55,15 @@ class _PendingRequest:
     def handle_reply(self, body: bytes, *, is_no_responders: bool) -> None:
         if self.future.done():
             return
-        if is_no_responders:  # a status header with no body
-            self.fail(NoRespondersError())
-        elif self._on_reply(body):
-            self.future.set_result(None)
+        try:
+            if is_no_responders:  # a status header with no body
+                self.fail(NoRespondersError())
+            elif self._on_reply(body):
+                self.future.set_result(None)
+        except Exception as error:  # It belongs to this request, and must not end the link that all requests share.
+            self.fail(error)
 
-    def fail(self, error: LinkLostError) -> None:
+    def fail(self, error: Exception) -> None:
         if not self.future.done():
             self.future.set_exception(error)
 
@@ -163,15 +168,14 @@ class Link:
             self._fail_pending()
 
     async def _handle_line(self, line: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        operation, *args = line.split()
+        operation, *args = split_line(line)
         match operation:
             case b"MSG" | b"HMSG":
-                size = int(args[-1])
-                header_bytes = int(args[-2]) if operation == b"HMSG" else 0
+                subject, _, header_bytes, size = parse_message_line(operation, args)
                 if size > REPLY_BYTES_MAX:
                     raise ValueError(f"reply of {size} bytes exceeds the limit of {REPLY_BYTES_MAX}")
                 body = (await reader.readexactly(size + 2))[header_bytes:-2]
-                pending = self._pending.get(args[0])
+                pending = self._pending.get(subject)
                 if pending is not None:
                     pending.handle_reply(body, is_no_responders=operation == b"HMSG" and not body)
             case b"PING":

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Final
 
 import msgspec
 
-_OBJECT_DECODER: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
 
 
 def split_object(text: bytes) -> dict[str, bytes]:
     """Return an object's fields as raw JSON. Raises ValueError if the input is not a JSON object."""
-    return {name: bytes(value) for name, value in _OBJECT_DECODER.decode(text).items()}
+    fields = decode_json(text, dict[str, msgspec.Raw], bytes_max=BULK_BYTES_MAX)
+    return {name: bytes(value) for name, value in fields.items()}
 
 
 def join_object(raw_fields: Mapping[str, bytes]) -> bytes:

@@ -10,14 +10,18 @@ import json
 from base64 import b64decode
 from collections.abc import Callable
 from typing import Any, Final, Protocol
+from urllib.parse import quote
 
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
+from services.monitor.system.client import BAD_GATEWAY, ServerRef, parse_reply
 from services.monitor.system.link import LinkLostError, LinkTimeoutError
+from services.monitor.system.shapes import Shape, list_of, record, text
 from services.monitor.web.query import QueryError, parse_int
+from services.monitor.web.responses import PROFILE
 
 DEFAULT_CPU_SECONDS: Final = 30
 """CPU profile duration if the `seconds` parameter is missing or invalid."""
@@ -33,6 +37,11 @@ PROFILES: Final = (
     ("cmdline", "the server's command line"),
 )
 _NO_PROFILE: Final = "not found"
+_VARIABLES: Final = record({"cmdline": list_of(text)})
+
+
+class ReplyError(Exception):
+    """The router's reply is an error, or is malformed."""
 
 
 class Link(Protocol):
@@ -58,7 +67,11 @@ class PprofSite:
                 Route(PPROF_PATH + "{name}", self._profile),
                 Route("/debug/vars", self._variables),
             ],
-            exception_handlers={LinkLostError: _handle_unavailable, LinkTimeoutError: _handle_unavailable},
+            exception_handlers={
+                LinkLostError: _handle_unavailable,
+                LinkTimeoutError: _handle_unavailable,
+                ReplyError: _handle_bad_reply,
+            },
         )
 
     async def _index(self, request: Request) -> Response:
@@ -69,10 +82,10 @@ class PprofSite:
         )
 
     async def _cmdline(self, request: Request) -> Response:
-        return PlainTextResponse("\0".join((await self._query("EXPVARZ", {}))["cmdline"]))
+        return PlainTextResponse("\0".join((await self._query("EXPVARZ", {}, _VARIABLES))["cmdline"]))
 
     async def _variables(self, request: Request) -> Response:
-        return JSONResponse(await self._query("EXPVARZ", {}))
+        return JSONResponse(await self._query("EXPVARZ", {}, _VARIABLES))
 
     async def _profile(self, request: Request) -> Response:
         name = request.path_params["name"]
@@ -83,22 +96,31 @@ class PprofSite:
             seconds, debug = 0, 0
         seconds = seconds if seconds > 0 else DEFAULT_CPU_SECONDS * is_cpu
         options = {"name": "cpu" if is_cpu else name, "debug": debug, "duration": seconds * 1_000_000_000}
-        result = await self._query("PROFILEZ", options, seconds=seconds)
+        result = await self._query("PROFILEZ", options, PROFILE, seconds=seconds)
         if result["error"]:
             if result["error"].endswith(_NO_PROFILE):
                 return PlainTextResponse("Unknown profile\n", status_code=404)
             return PlainTextResponse(f"{result['error']}\n", status_code=500)
-        content = b64decode(result["profile"])
+        content = b64decode(result["profile"] or b"")
         if debug:
             return PlainTextResponse(content)
-        headers = {"Content-Disposition": f'attachment; filename="{name}"', "X-Content-Type-Options": "nosniff"}
+        headers = {"Content-Disposition": f'attachment; filename="{quote(name)}"', "X-Content-Type-Options": "nosniff"}
         return Response(content, media_type="application/octet-stream", headers=headers)
 
-    async def _query(self, request_name: str, options: dict[str, Any], *, seconds: int = 0) -> dict[str, Any]:
+    async def _query(
+        self, request_name: str, options: dict[str, Any], shape: Shape, *, seconds: int = 0
+    ) -> dict[str, Any]:
         subject = f"$SYS.REQ.SERVER.{self._server_id()}.{request_name}"
-        reply = await self._link.request(subject, json.dumps(options).encode(), timeout_s=seconds + REPLY_TIMEOUT_S)
-        data: dict[str, Any] = json.loads(reply)["data"]
+        payload = await self._link.request(subject, json.dumps(options).encode(), timeout_s=seconds + REPLY_TIMEOUT_S)
+        reply = parse_reply(payload, ServerRef(self._server_id(), ""), shape)
+        if reply.error:
+            raise ReplyError(reply.error)
+        data: dict[str, Any] = reply.data
         return data
+
+
+async def _handle_bad_reply(request: Request, error: Exception) -> Response:
+    return PlainTextResponse(f"{error}\n", status_code=BAD_GATEWAY)
 
 
 async def _handle_unavailable(request: Request, error: Exception) -> Response:

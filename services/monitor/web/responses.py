@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
-from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerReply
+from services.monitor.system import shapes
+from services.monitor.system.client import ERROR_STATUSES, NOT_FOUND, UNAVAILABLE, ServerReply
 from services.monitor.system.raw_json import indent_json, join_object
 from services.shared.wire.json_text import encode_json
 
@@ -35,6 +36,17 @@ class PageFormat(Enum):
     STACKS = auto()
     """Plain text, although served with the JSON content type."""
     EXPVAR = auto()
+
+
+PROFILE: Final = shapes.record({"profile": shapes.or_empty(shapes.parsed_by(b64decode)), "error": shapes.text})
+PAGE_SHAPES: Final[Mapping[PageFormat, shapes.Shape]] = {
+    PageFormat.RAFT_GROUPS: shapes.anything,
+    PageFormat.HEALTH: shapes.record(
+        {}, status_code=lambda code: type(code) is int and (code == 200 or code in ERROR_STATUSES)
+    ),
+    PageFormat.STACKS: PROFILE,
+}
+"""What the formats read from a reply. The others forward it without decoding."""
 
 
 class HttpResponse(Struct, frozen=True):
@@ -111,8 +123,7 @@ def _http_status(reply: ServerReply) -> int:
 def _extract_health(reply: ServerReply) -> dict[str, Any]:
     if reply.error:
         return {"status": "unavailable", "error": reply.error, "status_code": _http_status(reply)}
-    health: dict[str, Any] = reply.data
-    return health
+    return dict(reply.data)
 
 
 def _extract_stacks(reply: ServerReply) -> str:

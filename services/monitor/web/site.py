@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from urllib.parse import quote
 
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -15,7 +16,14 @@ from services.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerE
 from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
 from services.monitor.web.index_page import render_index_page
 from services.monitor.web.query import QueryError
-from services.monitor.web.responses import HttpResponse, render_error, render_not_found, render_replies, render_reply
+from services.monitor.web.responses import (
+    PAGE_SHAPES,
+    HttpResponse,
+    render_error,
+    render_not_found,
+    render_replies,
+    render_reply,
+)
 
 Handler = Callable[[Request], Awaitable[HttpResponse | Response]]
 """A request handler. It returns an `HttpResponse`, or a Starlette response if it needs more, such as streaming."""
@@ -78,7 +86,9 @@ class Site:
             server, callback = params.get("server", ""), params.get("callback", "")
             try:
                 options = endpoint.parse_query(params) | {HTTP_REQUESTS: self._requests}
-                replies = await self._servers.query(endpoint.request_name, options, server=server)
+                replies = await self._servers.query(
+                    endpoint.request_name, options, server=server, shape=PAGE_SHAPES.get(endpoint.page_format)
+                )
             except QueryError as error:
                 return render_error(str(error))
             except NoSuchServerError as error:
@@ -94,8 +104,8 @@ async def _handle_not_found(request: Request, error: Exception) -> Response:
     path = request.scope["path"]
     cleaned = clean_path(path)
     if cleaned != path:
-        query = f"?{request.url.query}" if request.url.query else ""
-        return Response(status_code=307, headers={"Location": cleaned + query})
+        query = request.scope["query_string"].decode("latin-1")
+        return Response(status_code=307, headers={"Location": quote(cleaned) + (query and f"?{query}")})
     return _to_starlette_response(render_not_found())
 
 

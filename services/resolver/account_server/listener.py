@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from functools import partial
 
 import trio
 
@@ -14,6 +15,8 @@ from services.resolver.account_server.trio_calls import TrioCalls
 from services.shared.config.options.account_server import AccountServerOptions
 from services.shared.net.https import build_tls_context, verify_peers
 from services.shared.net.web_server import WebServer, build_uvicorn_config
+from services.shared.telemetry.boundary import report_internal_error
+from services.shared.telemetry.log import Logger
 
 
 class AccountServer:
@@ -22,11 +25,17 @@ class AccountServer:
     The constructor and `reload` raise OSError or ValueError if the TLS files are unusable.
     """
 
-    def __init__(self, accounts: AccountService, options: AccountServerOptions, *, fd: int, operator_jwt: str) -> None:
+    def __init__(
+        self, accounts: AccountService, options: AccountServerOptions, *, fd: int, operator_jwt: str, log: Logger
+    ) -> None:
         self._fd = fd
         self._calls = TrioCalls()
         self._site = Site(accounts, self._calls, operator_jwt=operator_jwt, read_only=options.read_only)
-        config = build_uvicorn_config(self._site.build_app())
+
+        def report(error: Exception) -> None:
+            self._calls.call_soon(partial(report_internal_error, log, "an account server request", error))
+
+        config = build_uvicorn_config(self._site.build_app(), on_internal_error=report)
         self._server = WebServer(config, tls_context=_build_context(options), on_start=lambda: None)
 
     async def serve(self) -> None:

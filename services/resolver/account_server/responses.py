@@ -15,6 +15,7 @@ from services.resolver.account_server.accounts import RequestError
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import ANY_KIND, verify_jwt
 from services.shared.identity.nkeys import decode_raw_url
+from services.shared.wire.untrusted_json import parse_json
 
 STALE_S: Final = 3600
 PACK_CHUNK_LINES: Final = 64
@@ -63,4 +64,4 @@ def build_pack_response(tokens: Mapping[str, str]) -> Response:
 
 
 def _indent(segment: str) -> str:
-    return json.dumps(json.loads(decode_raw_url(segment) or b""), indent=4)
+    return json.dumps(parse_json(decode_raw_url(segment) or b""), indent=4)

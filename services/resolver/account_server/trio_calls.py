@@ -10,8 +10,6 @@ from typing import TypeVar
 
 import trio
 
-from services.resolver.account_server.accounts import RequestError
-
 T = TypeVar("T")
 
 
@@ -29,18 +27,22 @@ class TrioCalls:
                 nursery.start_soon(call)
 
     async def run(self, function: Callable[[], Awaitable[T]]) -> T:
-        """From asyncio, run `function` in trio. Return its result or raise its RequestError."""
+        """From asyncio, run `function` in trio. Return its result or raise its exception."""
         result: Future[T] = Future()
         result.set_running_or_notify_cancel()  # The call completes even if the request is cancelled.
 
         async def call() -> None:
             try:
                 result.set_result(await function())
-            except RequestError as error:
+            except Exception as error:
                 result.set_exception(error)
 
         self._token.run_sync_soon(self._sender.send_nowait, call)
         return await asyncio.wrap_future(result)
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """From asyncio, run `function` in trio without waiting for it."""
+        self._token.run_sync_soon(function)
 
     async def ping(self) -> None:
         """From asyncio, wait until the trio thread responds."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -10,6 +9,7 @@ from msgspec import Struct
 from services.shared.config.options.node import Options
 
 if TYPE_CHECKING:
+    from services.shared.config.export_index import AccountExports
     from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.options.imports_exports import InactiveImport, ServiceLatency, ValidityPeriod
 
@@ -67,17 +67,18 @@ def imports_by_account(options: Options) -> dict[str, AccountImports]:
     ]
     if not importers:
         return {}
-    accounts = {account.name: account for account in options.accounts}
-    return {account.name: _resolve_imports(account, accounts) for account in importers}
+    from services.shared.config.export_index import AccountExports  # Lazy import.
+
+    exports = AccountExports({account.name: account for account in options.accounts})
+    return {account.name: _resolve_imports(account, exports) for account in importers}
 
 
 def _inactive(account: AccountOptions) -> tuple[InactiveImport, ...]:
     return () if account.claims is None else account.claims.inactive_imports
 
 
-def _resolve_imports(account: AccountOptions, accounts: Mapping[str, AccountOptions]) -> AccountImports:
-    from services.shared.config.import_validation import find_export  # Lazy import.
-    from services.shared.subjects.transform import number_wildcards
+def _resolve_imports(account: AccountOptions, exports: AccountExports) -> AccountImports:
+    from services.shared.subjects.transform import number_wildcards  # Lazy import.
 
     streams = tuple(
         ResolvedStreamImport(
@@ -87,7 +88,7 @@ def _resolve_imports(account: AccountOptions, accounts: Mapping[str, AccountOpti
     )
     services = []
     for service in account.service_imports:
-        export = find_export(accounts[service.account].service_exports, service.subject)
+        export = exports.find_service(service)
         if export is None:
             raise ValueError(f"account {service.account} does not export {service.subject} to {account.name}")
         streamed, threshold_ns = export.response_type != _SINGLE, export.response_threshold_ns

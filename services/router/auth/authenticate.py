@@ -162,7 +162,7 @@ class _AuthAttempt:
         self.connect_options = connect_options
         self.context = context
         self.directory = directory
-        self.policy: ListenerPolicy = directory.listeners[context.listener]
+        self.policy: ListenerPolicy = directory.listeners[context.listener].for_connection(context.connection_type)
 
     def run(self) -> AuthResult:
         if self.directory.operator_mode and self.policy.auth_required:
@@ -245,9 +245,7 @@ class _AuthAttempt:
             rejected = self.reject(claimed_identity(self.connect_options), str(error))
             if not isinstance(error, AccountMissingError | AccountExpiredError) or not self.directory.has_resolver:
                 return rejected
-            return AwaitAccount(
-                account=error.account, connect_options=self.connect_options, context=self.context, on_failure=rejected
-            )
+            return AwaitAccount(account=error.account, on_failure=rejected)
         identity = UserIdentity(jwt_subject=user.name)
         if self.lacks_required_proxy(user):
             return self.reject_unproxied(identity)

@@ -6,14 +6,14 @@ case-insensitive, `null` leaves a field unchanged, and a second CONNECT is merge
 
 from __future__ import annotations
 
-import json
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.errors import MalformedConnectError
 from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 _INT_MIN: Final = -(1 << 63)
 _INT_MAX: Final = (1 << 63) - 1
@@ -91,8 +91,8 @@ def parse_connect_options(arguments: bytes, *, previous: ConnectOptions = DEFAUL
     Raise MalformedConnectError unless they are a JSON object with correctly typed fields.
     """
     try:
-        document = _DECODER.decode(arguments.decode("utf-8", "replace"))
-    except (ValueError, RecursionError) as error:
+        document = parse_json(arguments)
+    except InvalidJsonError as error:
         raise MalformedConnectError(f"CONNECT is not JSON: {error}") from None
     if type(document) is not dict:
         if document is None:
@@ -111,14 +111,12 @@ def parse_connect_options(arguments: bytes, *, previous: ConnectOptions = DEFAUL
         changes[name] = value
     if not _INT_MIN <= changes.get("protocol", 0) <= _INT_MAX:
         raise MalformedConnectError('CONNECT field "protocol" is out of range')
-    if b"\\u" in arguments:
-        _replace_lone_surrogates(changes)
     return ConnectOptions(**changes) if previous is DEFAULT_CONNECT_OPTIONS else replace(previous, **changes)
 
 
 def parse_mqtt_connect(arguments: bytes, *, operator_mode: bool) -> ConnectOptions:
     """Parse the JSON that the engine makes of an MQTT CONNECT. The password also serves as token and as JWT."""
-    fields = json.loads(arguments)
+    fields = parse_json(arguments)
     password = fields["pass"]
     return ConnectOptions(
         verbose=False,
@@ -129,17 +127,3 @@ def parse_mqtt_connect(arguments: bytes, *, operator_mode: bool) -> ConnectOptio
         jwt=password if operator_mode else "",
         mqtt_client=fields["mqtt_client"],
     )
-
-
-def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a valid JSON number")
-
-
-_DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant)
-
-
-def _replace_lone_surrogates(changes: dict[str, Any]) -> None:
-    """Replace lone surrogates with U+FFFD so that the strings are safe to log."""
-    for name, value in changes.items():
-        if type(value) is str:
-            changes[name] = value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")

@@ -6,11 +6,11 @@ not a scalar, the output is truncated at the first possible secret.
 
 from __future__ import annotations
 
-import json
 import re
 from typing import Final
 
 from services.router.auth.result import REDACTED
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 _STRING: Final = r'"(?:[^"\\]|\\.)*"'
 _FIELD: Final = re.compile(rf'({_STRING})(?:(\s*:\s*)({_STRING}|[^\s,:"\[\]{{}}]+|[\[{{]))?', re.DOTALL)
@@ -23,8 +23,8 @@ def redact_connect(arguments: bytes) -> str:
     """Return the CONNECT arguments with secrets redacted."""
     text = arguments.decode(errors="replace")
     try:
-        json.loads(text)
-    except (ValueError, RecursionError):
+        parse_json(arguments)
+    except InvalidJsonError:
         match = _SECRET_HINT.search(text)
         return text if match is None else text[: match.end()] + REDACTED
     parts: list[str] = []
@@ -41,5 +41,5 @@ def redact_connect(arguments: bytes) -> str:
 
 
 def _is_secret(name: str) -> bool:
-    folded: str = json.loads(name, strict=False).casefold()
+    folded: str = parse_json(name.encode()).casefold()
     return "pass" in folded or "auth_token" in folded or folded in _SECRETS

@@ -139,8 +139,15 @@ class ListenerPolicy(Struct, frozen=True, kw_only=True):
     auth_timeout_ns: int | None
     map_certificates: bool = False
     no_auth_user: str = ""
+    websocket_no_auth_user: str = ""
+    """Replaces `no_auth_user` for a leafnode that connects over WebSocket."""
     single: User | None = None
     proxy_required: bool = False
+
+    def for_connection(self, connection_type: ConnectionType) -> ListenerPolicy:
+        if self.websocket_no_auth_user and connection_type is ConnectionType.LEAFNODE_WS:
+            return replace(self, no_auth_user=self.websocket_no_auth_user)
+        return self
 
 
 class AuthDirectory(Struct, frozen=True, kw_only=True):

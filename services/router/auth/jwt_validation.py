@@ -7,7 +7,6 @@ it.
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final
 
 from msgspec import Struct
@@ -23,6 +22,7 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
+from services.shared.wire.untrusted_json import parse_json
 
 SECOND_NS: Final = 1_000_000_000
 
@@ -159,7 +159,7 @@ def _resolve_limits(claims: Claims, account_claims: AccountClaims, *, account: A
         return parse_user_limits(claims.nats, version=claims.version)
     if has_user_limits(claims.nats):
         raise UnknownIssuerError("User JWT is not valid: scoped users require no permissions or limits set")
-    template: dict[str, Any] = json.loads(signer.template)
+    template: dict[str, Any] = parse_json(signer.template.encode())
     return parse_user_limits(expand_template(template, claims, account=account), version=claims.version)
 
 

@@ -55,6 +55,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
     policy = after.listeners.get(before.listener)
     if policy is None:
         return _SILENT_CLOSE
+    policy = policy.for_connection(before.connection_type)
     if before.proxy_key and before.proxy_key not in after.trusted_proxies:
         return _violation(before, reason=CloseReason.PROXY_NOT_TRUSTED)
     user = before.user

@@ -163,15 +163,13 @@ class CheckPassword(Struct, frozen=True, kw_only=True):
 
 
 class AwaitAccount(Struct, frozen=True, kw_only=True):
-    """The user's account is missing or expired.
+    """The user's account is missing or expired, or the JetStream meta leader may lack it.
 
-    Look it up and authenticate again; use `on_failure` if it is not found.
+    Look it up and authenticate again; use `on_failure` if that changes nothing.
     """
 
     account: str
-    connect_options: ConnectOptions
-    context: AuthContext
-    on_failure: Rejected
+    on_failure: Rejected | Authorized
 
 
 PendingAuth: TypeAlias = CheckPassword | AwaitAccount | Delegate

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import product
 from typing import Any, Final
@@ -21,31 +22,34 @@ from services.shared.wire.quote import quote
 RESULTS_MAX: Final = 4096
 """Maximum number of subjects that one allow or deny list may expand to."""
 _CALL: Final = re.compile(r"\{\{\s*([A-Za-z-]+)\(([^}]*)\)\s*\}\}")
-_BRACES: Final = re.compile(r"\{\{[^}]+\}\}")
+_BRACES: Final = re.compile(r"\{\{[^}]+(\}\})?")
+"""Also matches braces that are not closed, so that no text is searched twice."""
 
 
 def expand_template(template: dict[str, Any], claims: Claims, *, account: Account) -> dict[str, Any]:
     """Substitute the user's values into the template. Missing limits are unlimited. Raise ClaimsError on failure."""
     expanded: dict[str, Any] = {"subs": UNLIMITED, "payload": UNLIMITED} | template
+    values = _TemplateValues(claims, account)
     for side in ("pub", "sub"):
         block = get_claim(template, side, dict)
         allow, deny = get_strings(block, "allow"), get_strings(block, "deny")
-        allowed = _expand_subjects(allow, claims, account=account, required=False)
-        denied = _expand_subjects(deny, claims, account=account, required=True)
+        allowed = _expand_subjects(allow, values, required=False)
+        denied = _expand_subjects(deny, values, required=True)
         if allow and not allowed:
             denied = [*denied, ">"]  # an empty allow list would allow everything
         expanded[side] = {"allow": allowed, "deny": denied}
     return expanded
 
 
-def _expand_subjects(patterns: Sequence[str], claims: Claims, *, account: Account, required: bool) -> list[str]:
+def _expand_subjects(patterns: Sequence[str], template_values: _TemplateValues, *, required: bool) -> list[str]:
     """Expand each template. A missing tag or invalid subject is an error if `required`, and is skipped otherwise."""
     subjects: list[str] = []
     for pattern in patterns:
-        calls = list(_CALL.finditer(pattern))
-        if len(_BRACES.findall(pattern)) != len(calls):
+        closed = [braces for braces in _BRACES.finditer(pattern) if braces[1]]
+        calls = [call for braces in closed if (call := _CALL.fullmatch(pattern, *braces.span()))]
+        if len(closed) != len(calls):
             raise ClaimsError(f"User JWT generated invalid permissions: {quote(pattern)} is not a valid template")
-        values = [_evaluate(call[1].lower(), call[2].strip(), claims, account=account) for call in calls]
+        values = [template_values.evaluate(call[1].lower(), call[2].strip()) for call in calls]
         if required and not all(values):
             raise ClaimsError(f"User JWT generated invalid permissions: {quote(pattern)} names a tag that is missing")
         if len(subjects) + math.prod(map(len, values)) > RESULTS_MAX and calls:
@@ -68,17 +72,32 @@ def _substitute(pattern: str, calls: Sequence[re.Match[str]], values: Sequence[s
     return "".join((*parts, pattern[offset:]))
 
 
-def _evaluate(name: str, argument: str, claims: Claims, *, account: Account) -> Sequence[str]:
-    if name in ("tag", "account-tag"):
-        tags = claims.tags if name == "tag" else (account.claims.tags if account.claims else ())
-        start = f"{argument.lower()}:"
-        return [tag[len(start) :] for tag in tags if tag.startswith(start)]
-    simple = {
-        "name": claims.name,
-        "subject": claims.subject,
-        "account-name": account.claims.name if account.claims else "",
-        "account-subject": account.name,
-    }
-    if name not in simple or argument:
-        raise ClaimsError(f"User JWT generated invalid permissions: template function {quote(name)} is not known")
-    return [simple[name]]
+class _TemplateValues:
+    """The values of the template functions for one user."""
+
+    def __init__(self, claims: Claims, account: Account) -> None:
+        self._simple = {
+            "name": claims.name,
+            "subject": claims.subject,
+            "account-name": account.claims.name if account.claims else "",
+            "account-subject": account.name,
+        }
+        self._tags = {"tag": claims.tags, "account-tag": account.claims.tags if account.claims else ()}
+        self._sorted: dict[str, list[int]] = {}
+        """The positions of the tags in alphabetical order, from the first use of a function on."""
+
+    def evaluate(self, name: str, argument: str) -> Sequence[str]:
+        if name in self._tags:
+            return self._find_tag_values(name, argument.lower())
+        if name not in self._simple or argument:
+            raise ClaimsError(f"User JWT generated invalid permissions: template function {quote(name)} is not known")
+        return [self._simple[name]]
+
+    def _find_tag_values(self, name: str, key: str) -> list[str]:
+        """Return what follows `key:` in the tags, in their order."""
+        tags = self._tags[name]
+        if name not in self._sorted:
+            self._sorted[name] = sorted(range(len(tags)), key=tags.__getitem__)
+        order = self._sorted[name]
+        start, end = (bisect_left(order, key + mark, key=tags.__getitem__) for mark in ":;")  # `;` follows `:`
+        return [tags[position][len(key) + 1 :] for position in sorted(order[start:end])]

@@ -14,12 +14,11 @@ from typing import Final
 import msgspec
 
 from services.shared.identity.jwt_validation import Claims, verify_jwt
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CACHE_BYTES_MAX: Final = 16 << 20
 """About 16,000 typical users."""
 ENTRY_OVERHEAD_BYTES: Final = 200
-
-_decode_claims: Final = msgspec.json.Decoder(Claims).decode
 
 
 class VerifiedJwts:
@@ -36,12 +35,11 @@ class VerifiedJwts:
         digest = hashlib.sha256(token.encode(errors="surrogatepass")).digest()
         if (encoded := self._claims.get(digest)) is not None:
             self._claims.move_to_end(digest)
-            with suppress(msgspec.DecodeError, RecursionError):  # Extreme numbers or nesting in an unknown claim.
-                return _decode_claims(encoded)
+            with suppress(InvalidJsonError):  # An unknown claim can hold a number that msgspec does not read.
+                return decode_json(encoded, Claims)
         claims = verify_jwt(token, "user")
         if encoded is None:
-            with suppress(RecursionError):
-                self._add(digest, msgspec.json.encode(claims))
+            self._add(digest, msgspec.json.encode(claims))
         return claims
 
     def _add(self, digest: bytes, encoded: bytes) -> None:

@@ -3,30 +3,30 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from services.router.config.advertise import split_host_port
+from services.router.config.compiler import listener_urls
 from services.shared.accounts.registry import system_account
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.cluster.gateways.handshake_io import GatewayLayers
 from services.shared.cluster.gateways.protocol import LocalGateway, command_prefix
 from services.shared.cluster.gateways.remote_clusters import Connection
+from services.shared.cluster.gateways.service import GatewayTls
+from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
 from services.shared.cluster.reply_hashes import gateway_reply_prefix, reply_hash
-from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES, build_cert_auth
-from services.shared.cluster.routes.handshake_io import RouteLayers
+from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES
 from services.shared.config.options.gateway import GatewayOptions
 from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_gateway_url
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.handover import DEFAULT_TIMEOUTS, Handover, RemoteServer, TimeoutOverrides
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
-from services.shared.net.listeners import WILDCARDS
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.process.role_plan import GATEWAY_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
@@ -39,14 +39,10 @@ def build_gateway_identity(
     options: Options, gateway: GatewayOptions, *, identity: Identity, ports: Mapping[str, int]
 ) -> LocalGateway:
     """Build the server details for gateway INFO."""
-    host, port = gateway.host, ports.get(GATEWAY_LISTENER, gateway.port)
-    if gateway.advertise:
-        host, port = split_host_port(gateway.advertise, default_port=port)
-    elif host in WILDCARDS:
-        # Lazy import: only needed when bound to a wildcard address.
-        from services.shared.net.interfaces import local_hosts
-
-        host = next(iter(local_hosts()), host)
+    port = ports.get(GATEWAY_LISTENER, gateway.port)
+    # A machine without a network has only its loopback address.
+    url = next(iter(listener_urls(host=gateway.host, port=port, advertise=gateway.advertise)), "127.0.0.1")
+    host, port = split_host_port(url, default_port=port)
     return LocalGateway(
         server_id=identity.server_id,
         server_name=identity.server_name or identity.server_id,
@@ -70,36 +66,22 @@ def _meta_scope(options: Options) -> str:
     return hashlib.sha256(f"{options.js_domain.name} {system_account(options)}".encode()).hexdigest()[:12]
 
 
-def gateway_layers(gateway: GatewayOptions, checks: ChecksFor = no_checks) -> GatewayLayers:
+def build_gateway_tls(gateway: GatewayOptions, checks: ChecksFor = no_checks) -> GatewayTls:
     """Build the TLS settings for gateways. Raise ValueError if the TLS files cannot be loaded."""
-    urls = {remote.name: remote.urls for remote in gateway.gateways}
-    all_urls = [text for texts in urls.values() for text in texts]
-    return GatewayLayers(
-        default=_layers(gateway.tls, all_urls, user=gateway.user, checks=checks),
+    build = partial(build_mutual_tls, kind="gateway", checks=partial(checks, "Gateway"))
+    hosts = {remote.name: [parse_gateway_url(text).host for text in remote.urls] for remote in gateway.gateways}
+    all_hosts = [host for of_cluster in hosts.values() for host in of_cluster]
+    default = LinkTls() if gateway.tls is None else build(gateway.tls, hosts=all_hosts, user=gateway.user)
+    # Clusters may share one certificate, for the first configured name.
+    shared = [host for host in all_hosts if not is_ip_address(host)][:1]
+    return GatewayTls(
+        default=default,
         remotes={
-            remote.name: _layers(remote.tls, remote.urls, user="", checks=checks)
+            remote.name: replace(default, hosts=(*hosts[remote.name], *shared))
+            if remote.tls is None
+            else build(remote.tls, hosts=hosts[remote.name], user="")
             for remote in gateway.gateways
-            if remote.tls is not None
         },
-    )
-
-
-def _layers(tls: TlsOptions | None, urls: Sequence[str], *, user: str, checks: ChecksFor) -> RouteLayers:
-    if tls is None:
-        return RouteLayers()
-    # Lazy import: only needed with TLS.
-    from services.shared.net.tls import build_tls_client, build_tls_server
-
-    # Gateways always use mutual TLS.
-    tls = replace(tls, verify=True)
-    hosts = [parse_gateway_url(text).host for text in urls]
-    return RouteLayers(
-        server=build_tls_server(tls),
-        client=build_tls_client(tls),
-        tls_timeout_s=tls.timeout_ns / 1e9,
-        tls_name=next((host for host in hosts if not is_ip_address(host)), ""),
-        cert_auth=build_cert_auth(tls, user=user, hosts=hosts),
-        checks=checks("Gateway", tls),
     )
 
 
@@ -110,10 +92,12 @@ def configure_gateway(engine: ForwardingEngine, local: LocalGateway) -> None:
 
 
 def gateway_timeouts(gateway: GatewayOptions | None) -> TimeoutOverrides:
-    """Return the gateway block's overrides of the server-wide write deadline and timeout policy."""
+    """Return the gateway block's overrides of the server-wide ping and write settings."""
     if gateway is None:
         return DEFAULT_TIMEOUTS
-    return peer_timeouts(write_deadline_ns=gateway.write_deadline_ns, write_timeout=gateway.write_timeout)
+    return peer_timeouts(
+        write_deadline_ns=gateway.write_deadline_ns, write_timeout=gateway.write_timeout, ping_max=gateway.ping_max
+    )
 
 
 class EngineGatewayTransport:
@@ -125,7 +109,8 @@ class EngineGatewayTransport:
         self._engine = engine
         self._headers = not options.no_header_support
         self._payload_max = max(options.max_payload_bytes, ROUTE_PAYLOAD_BYTES)
-        self._ping_interval_ns = min(options.ping_interval_ns, GATEWAY_PING_INTERVAL_NS)
+        own_ns = 0 if options.gateway is None else options.gateway.ping_interval_ns
+        self._ping_interval_ns = own_ns or min(options.ping_interval_ns, GATEWAY_PING_INTERVAL_NS)
         self._timeouts = gateway_timeouts(options.gateway)
 
     def next_cid(self) -> int:

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from services.router.config.advertise import split_host_port
 from services.router.config.compiler import (
-    advertises_leafnodes,
     client_urls,
     cluster_name,
     has_cluster_name,
@@ -44,7 +43,7 @@ def build_route_identity(
         auth_required=bool(cluster.user),
         connect_urls=client_urls(options, ports),
         ws_connect_urls=websocket_urls(options, ports),
-        leafnode_urls=leafnode_urls(options, ports)[:1] if advertises_leafnodes(options) else (),
+        leafnode_urls=leafnode_urls(options, ports)[:1],
         advertises=not cluster.no_advertise,
         gateway_url=gateway_url,
         compression=cluster.compression.mode,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -28,12 +28,11 @@ from services.shared.process.role_plan import (
 )
 
 if TYPE_CHECKING:
-    from services.shared.cluster.gateways.handshake_io import GatewayLayers
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-    from services.shared.cluster.gateways.service import GatewayService
-    from services.shared.cluster.routes.backoff import ErrorReporting
+    from services.shared.cluster.gateways.service import GatewayService, GatewayTls
+    from services.shared.cluster.links.backoff import ErrorReporting
+    from services.shared.cluster.links.tls import LinkTls
     from services.shared.cluster.routes.engine_transport import EngineRouteTransport
-    from services.shared.cluster.routes.handshake_io import RouteLayers
     from services.shared.cluster.routes.local_server import LocalServer
     from services.shared.cluster.routes.peer import Peer
     from services.shared.cluster.routes.service import RouteService
@@ -46,8 +45,8 @@ ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
 class ClusterLayers(Struct, frozen=True, kw_only=True):
     """The transport settings of routes and gateways; None where they are disabled."""
 
-    routes: RouteLayers | None
-    gateways: GatewayLayers | None
+    routes: LinkTls | None
+    gateways: GatewayTls | None
 
 
 class ClusterService:
@@ -65,6 +64,7 @@ class ClusterService:
         self._routes: RouteService | None = None
         self._route_transport: EngineRouteTransport | None = None
         self._gateways: GatewayService | None = None
+        self._relayed: set[str] = set()
 
     def peers(self) -> Sequence[Peer]:
         """Return the connected routes."""
@@ -78,16 +78,16 @@ class ClusterService:
         """Load the transport settings without applying them. Raise ValueError for invalid TLS files."""
         routes, gateways = None, None
         if (cluster := enabled_cluster(options)) is not None and self._plan.router_number == 1:
-            from services.shared.cluster.routes.engine_transport import build_route_layers
+            from services.shared.cluster.routes.engine_transport import build_route_tls
 
-            routes = build_route_layers(cluster, checks)
+            routes = build_route_tls(cluster, checks)
         if (gateway := enabled_gateway(options)) is not None:
-            from services.router.cluster.gateways import gateway_layers
+            from services.router.cluster.gateways import build_gateway_tls
 
-            gateways = gateway_layers(gateway, checks)
+            gateways = build_gateway_tls(gateway, checks)
         return ClusterLayers(routes=routes, gateways=gateways)
 
-    def start_gateways(self, nursery: trio.Nursery, layers: GatewayLayers) -> GatewayService:
+    def start_gateways(self, nursery: trio.Nursery, layers: GatewayTls) -> GatewayService:
         """Start the gateways. Call this before `start_routes`, because route INFO carries the gateway URL."""
         from services.router.cluster.gateways import EngineGatewayTransport, build_gateway_identity, configure_gateway
         from services.shared.cluster.gateways.remote_clusters import RemoteClusters
@@ -103,14 +103,14 @@ class ClusterService:
             RemoteClusters(local, configured=configured, reject_unknown=gateway.reject_unknown),
             gateway,
             transport=EngineGatewayTransport(self._engine, options),
-            layers=layers,
+            tls=layers,
             reporting=_error_reporting(options),
             log=self._log,
         )
         nursery.start_soon(self._gateways.run, self._listener(GATEWAY_LISTENER), name="gateways")
         return self._gateways
 
-    def start_routes(self, nursery: trio.Nursery, layers: RouteLayers) -> RouteService:
+    def start_routes(self, nursery: trio.Nursery, layers: LinkTls) -> RouteService:
         """Start accepting and dialing routes."""
         from services.shared.cluster.routes.engine_transport import EngineRouteTransport, build_pool_config
         from services.shared.cluster.routes.mesh import Mesh
@@ -127,7 +127,7 @@ class ClusterService:
 
         self._routes = RouteService(
             mesh,
-            RouteSettings(options=cluster, layers=layers, reporting=_error_reporting(options)),
+            RouteSettings(options=cluster, tls=layers, reporting=_error_reporting(options)),
             transport=self._route_transport,
             on_change=self._on_change,
             log=self._log,
@@ -148,7 +148,7 @@ class ClusterService:
         """Apply the active options and the `layers` prepared from them, and update cluster peers."""
         options, directory = self._config.options, self._config.directory
         if self._gateways is not None and layers.gateways is not None:
-            self._gateways.layers = layers.gateways
+            self._gateways.tls = layers.gateways
         if not may_have_peers(options):
             return
         from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
@@ -162,9 +162,11 @@ class ClusterService:
             from services.shared.cluster.routes.dialer import RouteSettings
 
             routes.reload(
-                local, pools, RouteSettings(options=cluster, layers=layers.routes, reporting=_error_reporting(options))
+                local, pools, RouteSettings(options=cluster, tls=layers.routes, reporting=_error_reporting(options))
             )
-        register_accounts(self._engine, pools, directory.accounts, directory.system_account, self._numbers)
+        register_accounts(
+            self._engine, pools, (*directory.accounts, *self._relayed), directory.system_account, self._numbers
+        )
 
     def pins_any(self, names: Collection[str]) -> bool:
         """Return whether the cluster block gives one of these accounts a dedicated route."""
@@ -173,6 +175,15 @@ class ClusterService:
 
     def change_accounts(self, names: Collection[str]) -> None:
         """Register changed accounts. Those that `pins_any` reports need `reload` instead."""
+        self._register(name for name in names if name in self._config.directory.accounts)
+
+    def relay_account(self, name: str) -> None:
+        """Pass interest and messages between gateways and routes for an account that is not loaded."""
+        if self._gateways is not None:
+            self._relayed.add(name)
+            self._register([name])
+
+    def _register(self, names: Iterable[str]) -> None:
         from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
 
         accounts, system = self._config.directory.accounts, self._config.directory.system_account
@@ -180,7 +191,21 @@ class ClusterService:
             pools = build_pool_config(None, (), system)
         else:
             pools = self._routes.mesh.set_accounts(accounts)
-        register_accounts(self._engine, pools, (name for name in names if name in accounts), system, self._numbers)
+        register_accounts(self._engine, pools, names, system, self._numbers)
+
+    def has_interest(self, account: str, subject: str) -> bool:
+        """Return whether this server knows of a subscriber to a subject, here or on another server."""
+        _, (is_interested,) = self._engine.has_interest(self._numbers.number(account), [subject.encode()])
+        return is_interested
+
+    def reaches_jetstream(self) -> bool:
+        """Return whether this server belongs to a cluster or supercluster in which natsfleet runs JetStream."""
+        options, clusters = self._config.options, self.remote_clusters()
+        return (
+            (options.jetstream is not None and enabled_cluster(options) is not None)
+            or any(peer.info.has_jetstream for peer in self.peers())
+            or (clusters is not None and clusters.reaches_jetstream())
+        )
 
     def enter_lame_duck(self) -> None:
         """Tell route peers to stop advertising this server."""
@@ -200,6 +225,6 @@ class ClusterService:
 
 
 def _error_reporting(options: Options) -> ErrorReporting:
-    from services.shared.cluster.routes.backoff import ErrorReporting
+    from services.shared.cluster.links.backoff import ErrorReporting
 
     return ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from services.shared.config.urls.host_port import join_host_port
+
 PORT_MAX: Final = 65_535
 _WILDCARD_HOSTS: Final = ("0.0.0.0", "::")
 
@@ -60,11 +62,6 @@ def split_host_port(text: str, *, default_port: int) -> tuple[str, int]:
         raise ValueError(f'invalid port in "{text}": expected a number up to {PORT_MAX}')
     number = int(port) if colon else 0
     return host, number if number > 0 else default_port
-
-
-def join_host_port(host: str, port: int) -> str:
-    """Format `host:port`, bracketing an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _is_reachable(address: str) -> bool:

@@ -188,7 +188,7 @@ def initial_advertised_cluster(options: Options, identity: Identity) -> Advertis
 def client_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
     """Return this server's client URLs."""
     port = ports.get(NATS_LISTENER, options.port)
-    return _urls(host=options.host, port=port, advertise=options.client_advertise)
+    return listener_urls(host=options.host, port=port, advertise=options.client_advertise)
 
 
 def websocket_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
@@ -197,24 +197,25 @@ def websocket_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...
     if websocket is None or not websocket.port:
         return ()
     port = ports.get(WEBSOCKET_LISTENER, websocket.port)
-    return _urls(host=websocket.host, port=port, advertise=websocket.advertise)
+    return listener_urls(host=websocket.host, port=port, advertise=websocket.advertise)
 
 
 def leafnode_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
-    """Return this server's leafnode URLs, excluding WebSocket."""
+    """Return the leafnode URLs that this server advertises, excluding WebSocket."""
     leafnodes = options.leafnodes
-    if leafnodes is None or not leafnodes.port:
+    if leafnodes is None or not leafnodes.port or leafnodes.no_advertise:
         return ()
     port = ports.get(LEAF_LISTENER, leafnodes.port)
-    return _urls(host=leafnodes.host, port=port, advertise=leafnodes.advertise)
+    return listener_urls(host=leafnodes.host, port=port, advertise=leafnodes.advertise)
 
 
 def advertises_leafnodes(options: Options) -> bool:
-    """Return whether cluster peers should advertise this server to their leafnodes."""
+    """Return whether leafnodes may learn of other addresses than the one that they have dialed."""
     return options.leafnodes is not None and not options.leafnodes.no_advertise
 
 
-def _urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
+def listener_urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
+    """Return the addresses at which other hosts reach a listener."""
     addresses: list[str] = []
     if host in WILDCARDS and not advertise:
         # Lazy import: only needed when bound to a wildcard address.

@@ -1,20 +1,21 @@
 """Handle client CONNECTs and apply the authentication result to the engine.
 
 Clients are tracked here until authenticated. A reload replaces the whole `RouterConfig`. This module does no I/O: the
-engine owns the sockets, and slow checks such as bcrypt are deferred to a callback.
+engine owns the sockets, and `Logins` runs slow checks such as bcrypt.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, assert_never
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.accounts.imports import AccountImports
 from services.router.accounts.permissions import PermissionCache
-from services.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
+from services.router.auth.authenticate import authenticate_without_connect, check_connection_limit
 from services.router.auth.connect_options import (
     DEFAULT_CONNECT_OPTIONS,
     ConnectOptions,
@@ -24,17 +25,8 @@ from services.router.auth.connect_options import (
 from services.router.auth.connect_trace import redact_connect
 from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.auth.errors import MalformedConnectError
-from services.router.auth.result import (
-    REDACTED,
-    Authorized,
-    AuthResult,
-    AwaitAccount,
-    CheckPassword,
-    Delegate,
-    PendingAuth,
-    Rejected,
-    UserIdentity,
-)
+from services.router.auth.logins import Login, Logins
+from services.router.auth.result import REDACTED, Authorized, Delegate, Rejected, UserIdentity
 from services.router.connections.client_details import describe_client
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
@@ -62,12 +54,8 @@ from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
-    from services.router.auth.expiry_queue import ExpiryQueue
     from services.shared.config.options.accounts import AccountTrace
     from services.shared.system.events import EventClient
-
-DeferAuth = Callable[[PendingAuth, Callable[[AuthResult], None]], None]
-"""Completes a pending authentication in the background and calls back with the result."""
 
 
 class RouterConfig(Struct, frozen=True, kw_only=True):
@@ -126,29 +114,27 @@ _PLACEHOLDER_CLIENTS: Final = {
 class ConnectHandler:
     """Authenticates clients. `on_authorized` receives the handover, the new account and the previous account.
 
-    `on_auth_error` receives a client that failed to authenticate and the reason. In operator mode and with auth callout,
-    `wall_ns` is the clock for JWT validation and `expiries` tracks JWT expiry.
+    `on_auth_error` receives a client that failed to authenticate and the reason.
     """
 
     __slots__ = (
         "_counts",
-        "_defer_auth",
         "_engine",
         "_log",
         "_numbers",
         "_pending",
         "_permission_cache",
         "config",
-        "expiries",
+        "logins",
         "on_auth_error",
         "on_authorized",
-        "wall_ns",
     )
 
     def __init__(
         self,
         *,
         engine: ForwardingEngine,
+        logins: Logins,
         config: RouterConfig,
         numbers: AccountNumbers,
         permission_cache: PermissionCache[CompiledPermissions],
@@ -161,16 +147,10 @@ class ConnectHandler:
         self._permission_cache = permission_cache
         self._counts = counts
         self._log = log
-        self._defer_auth: DeferAuth | None = None
+        self.logins = logins
         self.on_authorized: Callable[[Handover, str, str], None] = lambda handover, account, before: None
         self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
-        self.wall_ns: Callable[[], int] = lambda: 0
-        self.expiries: ExpiryQueue | None = None
         self._pending: dict[int, PendingClient] = {}
-
-    def set_defer_auth(self, defer_auth: DeferAuth) -> None:
-        """Set the callback that runs slow authentication steps."""
-        self._defer_auth = defer_auth
 
     def replace_config(self, config: RouterConfig, permission_cache: PermissionCache[CompiledPermissions]) -> None:
         """Use a new configuration for subsequent CONNECTs."""
@@ -237,8 +217,7 @@ class ConnectHandler:
 
     def remove(self, cid: int) -> PendingClient | None:
         """Stop tracking a closed connection and return its pending state, if any."""
-        if self.expiries is not None:
-            self.expiries.cancel(cid)
+        self.logins.on_closed(cid)
         return self._pending.pop(cid, None)
 
     def handle_connect(self, cid: int, arguments: bytes, accept_info: AcceptInfo | None) -> None:
@@ -254,83 +233,36 @@ class ConnectHandler:
                 return  # already closed
             metadata = decode_metadata(views[0].metadata)
             client = client_from_metadata(cid, metadata)
-        if not arguments:
-            result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
-            self._proceed(client, DEFAULT_CONNECT_OPTIONS, result, metadata)
-            return
-        if self._log.trace_enabled:
-            prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
-            self._log.trace(f"{prefix} - <<- [CONNECT {redact_connect(arguments)}]")
-        try:
-            connect_options = self._parse_connect(client, arguments)
-        except MalformedConnectError as error:
-            self._log.error(f"{client.log_prefix} - {error}")
-            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
-            return
-        directory, context = self.config.directory, client.auth_context
-        if directory.operator_mode:
-            context = replace(context, now_ns=self.wall_ns())
-        result = authenticate(connect_options=connect_options, context=context, directory=directory)
-        self._proceed(client, connect_options, result, metadata)
+        connect_options = DEFAULT_CONNECT_OPTIONS
+        if arguments:
+            if self._log.trace_enabled:
+                prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
+                self._log.trace(f"{prefix} - <<- [CONNECT {redact_connect(arguments)}]")
+            try:
+                connect_options = self._parse_connect(client, arguments)
+            except MalformedConnectError as error:
+                self._log.error(f"{client.log_prefix} - {error}")
+                self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+                return
+        self._pending[cid] = client
+        login = Login(
+            client=client,
+            connect_options=connect_options if arguments else None,
+            directory=self._current_directory,
+            admit=partial(self._admit, client, connect_options, metadata),
+            on_rejected=partial(self._on_rejected, client, connect_options),
+        )
+        self.logins.start(login)
+
+    def _current_directory(self) -> AuthDirectory:
+        return self.config.directory
 
     def _parse_connect(self, client: PendingClient, arguments: bytes) -> ConnectOptions:
         if client.listener is ListenerKind.MQTT:
             return parse_mqtt_connect(arguments, operator_mode=self.config.directory.operator_mode)
         return with_cookies(parse_connect_options(arguments, previous=client.connect_options), client.cookies)
 
-    def _proceed(
-        self,
-        client: PendingClient,
-        connect_options: ConnectOptions,
-        result: AuthResult,
-        metadata: ConnectionMetadata | None,
-    ) -> None:
-        if isinstance(result, PendingAuth):
-            self._pending[client.cid] = client
-            assert self._defer_auth is not None, "set_defer_auth() must be called before handling CONNECT"
-            self._defer_auth(result, lambda final: self._complete_deferred(client, connect_options, final, metadata))
-        else:
-            self._complete(client, connect_options, result, metadata)
-
-    def _complete_deferred(
-        self,
-        client: PendingClient,
-        connect_options: ConnectOptions,
-        result: AuthResult,
-        metadata: ConnectionMetadata | None,
-    ) -> None:
-        """Complete a deferred CONNECT unless the connection has since closed."""
-        if client.cid in self._pending:
-            self._complete(client, connect_options, result, metadata)
-
-    def _complete(
-        self,
-        client: PendingClient,
-        connect_options: ConnectOptions,
-        result: AuthResult,
-        metadata: ConnectionMetadata | None,
-    ) -> None:
-        if isinstance(result, Authorized):
-            others = self._counts.count(result.account.name)
-            if metadata is not None and metadata.account == result.account.name:
-                others -= 1
-            result = check_connection_limit(result, connections=others) or result
-        match result:
-            case Rejected():
-                self._reject(client, connect_options, result)
-            case Authorized():
-                self._authorize(client, connect_options, result, metadata)
-            case CheckPassword() | AwaitAccount() | Delegate():
-                raise TypeError("deferred authentication returned a pending result")
-            case _:
-                assert_never(result)
-
-    def _reject(self, client: PendingClient, connect_options: ConnectOptions, rejected: Rejected) -> None:
-        if rejected.warning:
-            self._log.warn(rejected.warning)
-        for text in rejected.debug_texts:
-            self._log.debug(f"{client.log_prefix} - {text}")
-        self._log.error(f"{client.log_prefix} - {rejected.log_text}")
+    def _on_rejected(self, client: PendingClient, connect_options: ConnectOptions, rejected: Rejected) -> None:
         # Keep the claimed identity so that monitoring can report it.
         client = self._pending[client.cid] = replace(
             client,
@@ -338,21 +270,24 @@ class ConnectHandler:
             proxy_key=rejected.proxy_key,
             account="" if rejected.account is None else rejected.account.name,
         )
-        self._engine.close(client.cid, rejected.close_reason, rejected.err_text)
         if rejected.err_text == errors.AUTHORIZATION_VIOLATION:
             described = describe_client(client.cid, pending_metadata(client))
             account = rejected.event_account or GLOBAL_ACCOUNT
             self.on_auth_error(replace(described, account=account, user=rejected.identity.user_id), rejected.reason)
 
-    def _authorize(
+    def _admit(
         self,
         client: PendingClient,
         connect_options: ConnectOptions,
-        authorized: Authorized,
         metadata: ConnectionMetadata | None,
-    ) -> None:
-        if authorized.warning:
-            self._log.warn(authorized.warning)
+        authorized: Authorized,
+    ) -> Rejected | None:
+        """Bind the client to its account, unless that is full. `metadata` is set for a repeated CONNECT."""
+        others = self._counts.count(authorized.account.name)
+        if metadata is not None and metadata.account == authorized.account.name:
+            others -= 1
+        if (rejected := check_connection_limit(authorized, connections=others)) is not None:
+            return rejected
         handover = self._build_handover(client, connect_options, authorized)
         if metadata is not None:
             self._counts.decrement(metadata.account)
@@ -363,10 +298,9 @@ class ConnectHandler:
             # Keep the certificate: it cannot be retrieved again for a second CONNECT.
             known = replace(client, connect_options=without_secrets(connect_options), proxy_key=authorized.proxy_key)
             self._pending[client.cid] = known
-        if self.expiries is not None:
-            self.expiries.schedule(client.cid, authorized)
         self._engine.readmit(handover)
         self.on_authorized(handover, authorized.account.name, "" if metadata is None else metadata.account)
+        return None
 
     def _build_handover(
         self, client: PendingClient, connect_options: ConnectOptions, authorized: Authorized

@@ -31,6 +31,7 @@ from services.shared.engine.layers import TlsSession
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.errors import CertificateError
 from services.shared.net.layered_stream import LayeredStream
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -67,7 +68,7 @@ class LeafAcceptor:
                 if tls is not None:
                     result = await negotiate_tls(
                         connection,
-                        tls,
+                        tls.for_slow_links(connection),
                         info_line=info_line,
                         now_ns=time.monotonic_ns,
                         on_start=lambda: self._log_debug(handover.cid, "Starting TLS leafnode server handshake"),
@@ -86,6 +87,8 @@ class LeafAcceptor:
                 )
             except OSError as error:
                 self._connect_handler.on_handshake_failed(handover.cid, CloseReason.READ_ERROR, str(error))
+            except Exception as error:
+                self._abort(handover.cid, error)
 
     async def handle_websocket(self, stream: LayeredStream, ip: str, port: int, *, ws_compressed: bool) -> None:
         """Run the handshake on an upgraded WebSocket. S2 is not offered if `ws_compressed`."""
@@ -97,6 +100,12 @@ class LeafAcceptor:
             await self._finish_handshake(stream, handover, info_line=info_line, compression=mode)
         except OSError as error:
             self._connect_handler.on_handshake_failed(handover.cid, CloseReason.READ_ERROR, str(error))
+        except Exception as error:
+            self._abort(handover.cid, error)
+
+    def _abort(self, cid: int, error: Exception) -> None:
+        report_internal_error(self._log, "a leafnode handshake", error)
+        self._connect_handler.on_handshake_failed(cid, CloseReason.INTERNAL_ERROR, "")
 
     def _register(self, ip: str, port: int, *, transport: TransportInfo, compression: str) -> tuple[bytes, Handover]:
         nonce = encode_nonce(os.urandom(NONCE_ENTROPY_BYTES))
@@ -106,7 +115,8 @@ class LeafAcceptor:
 
     def _on_tls_established(self, cid: int, session: TlsSession) -> None:
         version, suite = tls_details = describe_tls(session)
-        self._connect_handler.on_tls_established(cid, tls_details, self._certificate(cid, session))
+        der, certificate = session.peer_certificate_der, self._certificate(cid, session)
+        self._connect_handler.on_tls_established(cid, tls_details, der=der, certificate=certificate)
         self._log_debug(cid, f"TLS version {version}, cipher suite {suite}")
 
     def _log_debug(self, cid: int, text: str) -> None:
@@ -132,12 +142,14 @@ class LeafAcceptor:
     ) -> None:
         """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
         timeout_s = (handover.auth_timeout_ns or 0) / 1e9
-        deadline = trio.current_time() + timeout_s if timeout_s else float("inf")
+        deadline = stream.step_deadline(timeout_s) if timeout_s else float("inf")
         buffer = _ReadBuffer()
         with trio.move_on_at(deadline):
             await stream.send(info_line)
             if compression not in _COMPRESSION_DISABLED:
                 await self._negotiate_compression(stream, buffer, handover.cid, local=compression)
+            if stream.compression:  # CONNECT is a step of its own then.
+                deadline = stream.step_deadline(timeout_s)
         if self._connect_handler.find_pending(handover.cid) is None:
             return
         fd, layers = stream.detach(buffer.received)

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
+from services.router.auth.result import Rejected
 from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import LeafConnect
 from services.shared.wire.close_reasons import CloseReason
@@ -17,27 +16,25 @@ SAME_CLUSTER: Final = "remote leafnode has same cluster name"
 WRONG_PORT: Final = "attempted to connect to leaf node port"
 
 
-class LeafRejection(Struct, frozen=True, kw_only=True):
-    """The reason for rejecting an authenticated leafnode."""
-
-    reason: CloseReason
-    text: str
+def reject_leafnode(reason: CloseReason, text: str) -> Rejected:
+    """Reject an authenticated leafnode. `text` is both sent and logged."""
+    return Rejected(err_text=text, close_reason=reason, log_text=text)
 
 
-def check_leafnode(connect: LeafConnect, *, policy: LeafPolicy, cluster: str) -> LeafRejection | None:
+def check_leafnode(connect: LeafConnect, *, policy: LeafPolicy, cluster: str) -> Rejected | None:
     """Return the first reason to reject the leafnode, in nats-server's order. `cluster` is the local cluster name."""
     if connect.lang:
-        return LeafRejection(reason=CloseReason.INCORRECT_PORT, text=WRONG_PORT)
+        return reject_leafnode(CloseReason.INCORRECT_PORT, WRONG_PORT)
     if " " in connect.cluster:
-        return LeafRejection(reason=CloseReason.PROTOCOL_VIOLATION, text=SPACES_IN_CLUSTER)
+        return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, SPACES_IN_CLUSTER)
     if connect.cluster == "_":
-        return LeafRejection(reason=CloseReason.PROTOCOL_VIOLATION, text=RESERVED_CLUSTER)
+        return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, RESERVED_CLUSTER)
     if policy.is_too_old(connect.version):
         text = f"connection rejected since minimum version required is {quote(policy.min_version)}"
-        return LeafRejection(reason=CloseReason.MINIMUM_VERSION_REQUIRED, text=text)
+        return reject_leafnode(CloseReason.MINIMUM_VERSION_REQUIRED, text)
     if connect.gateway:
         text = f"Rejecting connection from gateway {quote(connect.gateway)} on the leafnode port"
-        return LeafRejection(reason=CloseReason.WRONG_GATEWAY, text=text)
+        return reject_leafnode(CloseReason.WRONG_GATEWAY, text)
     if connect.cluster and connect.cluster == cluster:
-        return LeafRejection(reason=CloseReason.CLUSTER_NAMES_IDENTICAL, text=SAME_CLUSTER)
+        return reject_leafnode(CloseReason.CLUSTER_NAMES_IDENTICAL, SAME_CLUSTER)
     return None

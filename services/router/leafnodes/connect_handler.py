@@ -6,28 +6,20 @@ The engine owns the socket before and after CONNECT, so this module does no I/O 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import assert_never
 
 from msgspec.structs import replace
 
 from services.router.accounts.permissions import PermissionCache
-from services.router.auth.authenticate import AuthContext, authenticate, effective_limits
-from services.router.auth.connect_options import ConnectOptions, parse_connect_options
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, UserKind
+from services.router.auth.authenticate import effective_limits
+from services.router.auth.connect_options import parse_connect_options
+from services.router.auth.directory import AuthDirectory, UserKind
 from services.router.auth.errors import MalformedConnectError
+from services.router.auth.logins import Login
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import (
-    Authorized,
-    AuthResult,
-    AwaitAccount,
-    CheckPassword,
-    ConnectionLimits,
-    Delegate,
-    PendingAuth,
-    Rejected,
-)
-from services.router.connections.connect_handler import DeferAuth
-from services.router.leafnodes.admission import LeafRejection, check_leafnode
+from services.router.auth.result import Authorized, ConnectionLimits, Rejected
+from services.router.leafnodes.admission import check_leafnode, reject_leafnode
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.pending import PendingLeaf, TransportInfo
@@ -54,6 +46,7 @@ from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.rules import CompiledPermissions, compile_permissions
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
+from services.shared.net.pins import UNPINNED_TEXT, matches_pins
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -65,22 +58,17 @@ def format_loop_error(account: str) -> str:
 
 
 class LeafConnectHandler:
-    """Authenticates and registers leafnodes. `cluster` returns the local cluster name.
-
-    The clock and the JWT expiry queue are those of the clients' CONNECT handler.
-    """
+    """Authenticates and registers leafnodes. `cluster` returns the local cluster name."""
 
     __slots__ = (
         "_authorized",
-        "_defer_auth",
         "_engine",
-        "_expiries",
         "_log",
+        "_logins",
         "_numbers",
         "_on_auth_error",
         "_pending",
         "_permission_cache",
-        "_wall_ns",
         "cluster",
         "on_connected",
         "policy",
@@ -96,7 +84,6 @@ class LeafConnectHandler:
         policy: LeafPolicy,
         server: LocalServerInfo,
         cluster: Callable[[], str],
-        defer_auth: DeferAuth,
     ) -> None:
         self.policy = policy
         self.server = server
@@ -104,15 +91,13 @@ class LeafConnectHandler:
         self.cluster = cluster
         self._engine = core.engine
         self._numbers = core.numbers
-        self._defer_auth = defer_auth
+        self._logins = core.logins
         self._log = core.log
         self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self._pending: dict[int, PendingLeaf] = {}
         self._authorized: dict[int, Authorized] = {}
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
         self._on_auth_error = core.connect_handler.on_auth_error
-        self._wall_ns = core.connect_handler.wall_ns
-        self._expiries = core.connect_handler.expiries
         self.shared_domain = SharedDomain(
             apply=self._set_permissions, offer=self._offer_jetstream, defers=not server.jetstream
         )
@@ -133,7 +118,8 @@ class LeafConnectHandler:
         before, self.policy = self.policy.directory, policy
         self._permission_cache.clear()
         for peer in self.registry:
-            self._engine.set_timeouts(peer.cid, ping_interval_ns=policy.ping_interval_ns, overrides=policy.timeouts)
+            interval_ns = policy.ping_interval_for(websocket=peer.websocket)
+            self._engine.set_timeouts(peer.cid, ping_interval_ns=interval_ns, overrides=policy.timeouts)
             if peer.solicited and (account := policy.directory.accounts.get(peer.account)) is not None:
                 self._set_limits(peer.cid, effective_limits(account, policy.directory))
         for cid, authorized in tuple(self._authorized.items()):
@@ -158,8 +144,7 @@ class LeafConnectHandler:
             return
         self._authorized[cid] = after
         self._set_limits(cid, after.limits)
-        if self._expiries is not None:
-            self._expiries.schedule(cid, after)
+        self._logins.schedule_expiry(cid, after)
 
     def _set_limits(self, cid: int, limits: ConnectionLimits) -> None:
         self._engine.set_limits(
@@ -190,9 +175,13 @@ class LeafConnectHandler:
             from services.router.auth.callout.users import recheck_callout_user
 
             return recheck_callout_user(
-                session, identity=authorized.identity, before=before, after=self.directory, now_ns=self._wall_ns()
+                session,
+                identity=authorized.identity,
+                before=before,
+                after=self.directory,
+                now_ns=self._logins.wall_ns(),
             )
-        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._wall_ns())
+        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._logins.wall_ns())
 
     def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
         """Return whether an anonymous leafnode is bound to an account that is no longer the default."""
@@ -219,7 +208,8 @@ class LeafConnectHandler:
         )
         self._pending[pending.cid] = pending
         self._log.info(f"{pending.log_prefix} - Leafnode connection created ")
-        return self.initial_info(pending.cid, compression=compression), self.initial_handover(pending.cid)
+        handover = self.initial_handover(pending.cid, websocket=transport.websocket)
+        return self.initial_info(pending.cid, compression=compression), handover
 
     def initial_info(self, cid: int, *, compression: str) -> bytes:
         """Encode the INFO for an inbound connection. An empty `compression` is omitted."""
@@ -231,10 +221,12 @@ class LeafConnectHandler:
             compression=compression,
         )
 
-    def on_tls_established(self, cid: int, tls: tuple[str, str], certificate: PeerCertificate | None) -> None:
+    def on_tls_established(
+        self, cid: int, tls: tuple[str, str], *, der: bytes | None, certificate: PeerCertificate | None
+    ) -> None:
         """Record the TLS details of an inbound connection."""
         pending = self._pending[cid]
-        transport = replace(pending.transport, tls=tls, certificate=certificate)
+        transport = replace(pending.transport, tls=tls, certificate_der=der, certificate=certificate)
         self._pending[cid] = replace(pending, transport=transport)
 
     def on_handshake_failed(self, cid: int, reason: CloseReason, detail: str) -> None:
@@ -245,7 +237,7 @@ class LeafConnectHandler:
                 self._log.error(f"{pending.log_prefix} - {detail}")
             self._log.info(f"{pending.log_prefix} - Leafnode connection closed: {reason.text}")
 
-    def initial_handover(self, cid: int) -> Handover:
+    def initial_handover(self, cid: int, *, websocket: bool) -> Handover:
         """Build a handover that allows only CONNECT, within the auth timeout."""
         return Handover(
             cid=cid,
@@ -258,7 +250,7 @@ class LeafConnectHandler:
             no_responders=False,
             payload_max=payload_limit(self.directory.max_payload_bytes),
             subs_max=0,
-            ping_interval_ns=self.policy.ping_interval_ns,
+            ping_interval_ns=self.policy.ping_interval_for(websocket=websocket),
             first_pong_info=b"",
             metadata=b"",
             system=False,
@@ -280,16 +272,20 @@ class LeafConnectHandler:
             self._log.error(f"{pending.log_prefix} - {error}")
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
             return True
-        result = self._authenticate(pending, connect_options)
-        if isinstance(result, PendingAuth):
-            self._defer_auth(result, lambda final: self._complete_deferred(pending, connect, final))
-        else:
-            self._complete(pending, connect, result)
+        login = Login(
+            client=pending,
+            # Ignore CONNECT options that apply only to clients.
+            connect_options=replace(connect_options, protocol=1, no_responders=False, account="", new_account=False),
+            directory=lambda: self.directory,
+            admit=partial(self._admit, pending, connect),
+            on_rejected=partial(self._on_rejected, pending, connect),
+        )
+        self._logins.start(login)
         return True
 
     def register_solicited(self, peer: LeafPeer) -> LeafFailed | None:
         """Register a connection to a hub, or return a failure if it would form a loop or exceed a limit."""
-        if self.registry.reaches_cluster(peer.cluster, peer.account):
+        if self.registry.is_hub_of(peer.cluster, peer.account) or self.registry.has_same_hub(peer):
             return LeafFailed(text=format_loop_error(peer.account), err=format_loop_error(peer.account))
         if 0 <= self.directory.accounts[peer.account].max_leafnodes <= self.registry.count(peer.account):
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
@@ -316,7 +312,7 @@ class LeafConnectHandler:
             )
         limits = effective_limits(account, self.directory)
         return replace(
-            self.initial_handover(peer.cid),
+            self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
             permissions=self._permission_cache.get(hub.effective()),
             headers=info.headers and self.directory.headers_supported,
@@ -333,58 +329,19 @@ class LeafConnectHandler:
         """Stop tracking a closed connection and return its pending state, if any."""
         self._authorized.pop(cid, None)
         self.shared_domain.remove(cid)
-        if self._expiries is not None:
-            self._expiries.cancel(cid)
+        self._logins.on_closed(cid)
         return self._pending.pop(cid, None)
 
     def find_pending(self, cid: int) -> PendingLeaf | None:
         """Return the connection if it has not yet authenticated."""
         return self._pending.get(cid)
 
-    def _authenticate(self, pending: PendingLeaf, connect_options: ConnectOptions) -> AuthResult:
-        context = AuthContext(
-            listener=ListenerKind.LEAF,
-            connection_type=ConnectionType.LEAFNODE_WS if pending.transport.websocket else ConnectionType.LEAFNODE,
-            nonce=pending.nonce,
-            remote_ip=pending.ip,
-            certificate=pending.transport.certificate,
-            tls=bool(pending.transport.tls[0]),
-            now_ns=self._wall_ns(),
-            cid=pending.cid,
-            tls_version=pending.transport.tls[0],
-            tls_cipher=pending.transport.tls[1],
-        )
-        # Ignore CONNECT options that apply only to clients.
-        connect_options = replace(connect_options, protocol=1, no_responders=False, account="", new_account=False)
-        return authenticate(connect_options=connect_options, context=context, directory=self.directory)
-
-    def _complete_deferred(self, pending: PendingLeaf, connect: LeafConnect, result: AuthResult) -> None:
-        if pending.cid in self._pending:
-            self._complete(pending, connect, result)
-
-    def _complete(self, pending: PendingLeaf, connect: LeafConnect, result: AuthResult) -> None:
-        match result:
-            case Rejected():
-                claimed = replace(pending, user=result.identity.user_id, name=connect.name, version=connect.version)
-                self._reject(claimed, result)
-            case Authorized():
-                self._authorized[pending.cid] = result
-                self._authorize(pending, connect, self._bind_account(result))
-            case CheckPassword() | AwaitAccount() | Delegate():
-                raise TypeError("deferred authentication returned a pending result")
-            case _:
-                assert_never(result)
-
-    def _reject(self, pending: PendingLeaf, rejected: Rejected) -> None:
-        self._pending[pending.cid] = pending
-        if rejected.warning:
-            self._log.warn(rejected.warning)
-        for text in rejected.debug_texts:
-            self._log.debug(f"{pending.log_prefix} - {text}")
-        self._log.error(f"{pending.log_prefix} - {rejected.log_text}")
-        self._engine.close(pending.cid, rejected.close_reason, rejected.err_text)
+    def _on_rejected(self, pending: PendingLeaf, connect: LeafConnect, rejected: Rejected) -> None:
+        # Keep the claimed identity so that monitoring can report it.
+        claimed = replace(pending, user=rejected.identity.user_id, name=connect.name, version=connect.version)
+        self._pending[pending.cid] = claimed
         if rejected.event_account:
-            described = replace(describe_pending_leafnode(pending), account=rejected.event_account)
+            described = replace(describe_pending_leafnode(claimed), account=rejected.event_account)
             self._on_auth_error(described, rejected.reason)
 
     def _bind_account(self, authorized: Authorized) -> Authorized:
@@ -392,12 +349,11 @@ class LeafConnectHandler:
             return authorized
         return replace(authorized, account=self.directory.accounts[self.policy.default_account])
 
-    def _authorize(self, pending: PendingLeaf, connect: LeafConnect, authorized: Authorized) -> None:
-        rejection = self._validate(connect, authorized)
-        if rejection is not None:
-            self._log.error(f"{pending.log_prefix} - {rejection.text}")
-            self._engine.close(pending.cid, rejection.reason, rejection.text)
-            return
+    def _admit(self, pending: PendingLeaf, connect: LeafConnect, authenticated: Authorized) -> Rejected | None:
+        authorized = self._bind_account(authenticated)
+        if (rejected := self._validate(pending, connect, authorized)) is not None:
+            return rejected
+        self._authorized[pending.cid] = authenticated
         account = authorized.account
         peer = LeafPeer(
             cid=pending.cid,
@@ -424,8 +380,6 @@ class LeafConnectHandler:
             self._engine.close(duplicate.cid, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, text)
         del self._pending[pending.cid]
         self.registry.add(peer)
-        if self._expiries is not None:
-            self._expiries.schedule(pending.cid, authorized)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)
@@ -437,13 +391,17 @@ class LeafConnectHandler:
             )
         self.shared_domain.leaf_joined(peer.cid, leaf, extends=extends)
         self.on_connected(peer)
+        return None
 
-    def _validate(self, connect: LeafConnect, authorized: Authorized) -> LeafRejection | None:
+    def _validate(self, pending: PendingLeaf, connect: LeafConnect, authorized: Authorized) -> Rejected | None:
         """Run the post-authentication checks, in nats-server's order."""
+        transport = pending.transport
+        if not transport.websocket and not matches_pins(transport.certificate_der, self.policy.pinned_certs):
+            return Rejected(err_text=None, close_reason=CloseReason.TLS_HANDSHAKE_FAILURE, log_text=UNPINNED_TEXT)
         limit = self.policy.directory.accounts[authorized.account.name].max_leafnodes
         if 0 <= limit <= self.registry.count(authorized.account.name):
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
-            return LeafRejection(reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text=text)
+            return reject_leafnode(CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text)
         return check_leafnode(connect, policy=self.policy, cluster=self.cluster())
 
     def _connection(self, connect: LeafConnect, authorized: Authorized) -> LeafConnection:
@@ -471,7 +429,7 @@ class LeafConnectHandler:
             permissions=granted,
         )
         return replace(
-            self.initial_handover(peer.cid),
+            self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
             permissions=self._permission_cache.get(leaf.effective()),
             headers=connect.headers and self.directory.headers_supported,

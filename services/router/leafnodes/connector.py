@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from typing import Final, Protocol, assert_never
+from functools import partial
+from typing import Final, Protocol
 
 import trio
 from msgspec import Struct
@@ -16,25 +17,26 @@ from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import (
     LeafEstablished,
     LeafFailed,
-    LeafOutcome,
-    LeafStep,
     OutboundHandshake,
-    StartCompression,
-    StartTls,
 )
 from services.router.leafnodes.protocol import HubInfo
 from services.router.leafnodes.registry import leaf_prefix
-from services.router.leafnodes.transport import DialError, HubTls, connect, format_os_error, upgrade
+from services.router.leafnodes.transport import build_hub_tls, first_hop, open_tunnel, upgrade
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.cluster.links.dial import Link, dial
+from services.shared.cluster.links.handshake_io import (
+    run_handshake,
+    send_error,
+)
+from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 
-SECOND_INFO_TIMEOUT_S: Final = 2.0
-CLOSE_TIMEOUT_S: Final = 0.2
 HOSTS_MAX: Final = 256
 """Maximum number of discovered URLs accepted from a hub."""
 
@@ -112,7 +114,8 @@ class RemoteConnector:
         if not remote.no_randomize:
             random.shuffle(self._configured)
         self._discovered: list[LeafUrl] = []
-        self._tls = HubTls(remote, self._checks)
+        self._tls: LinkTls | None = None
+        """Loaded on first use, because only the hub's INFO may ask for TLS."""
 
     async def run(self) -> None:
         """Connect and reconnect until `stop` is called."""
@@ -136,14 +139,19 @@ class RemoteConnector:
             connected, pause = True, reconnect_delay(self._host.pop_last_error(cid)) or self._reconnect_s
 
     async def _connect(self, *, connected: bool) -> tuple[int, trio.Event]:
-        """Try the URLs in turn. Return the new connection's ID and an event that is set when it closes."""
+        """Try the URLs in turn. Return the new connection's ID and an event that is set when it closes.
+
+        The configured URLs come first, because a hub's own addresses may be outdated or behind a NAT.
+        """
         attempt = 0
         while True:
-            for url in [*self._discovered, *self._configured]:
+            for url in [*self._configured, *self._discovered]:
                 attempt += 1
                 self._log.debug(f'Trying to connect as leafnode to remote server on "{url.address}"')
                 cid = self._host.next_cid()
-                outcome = await self._dial(url, cid)
+                outcome: trio.Event | LeafFailed | str = DESCRIPTION
+                with Boundary(self._log, "a leafnode handshake"):
+                    outcome = await self._dial(url, cid)
                 if isinstance(outcome, trio.Event):
                     return cid, outcome
                 if isinstance(outcome, str):
@@ -159,7 +167,7 @@ class RemoteConnector:
         """Use new options for the next connection attempt."""
         self.remote = remote
         self._reconnect_s = reconnect_s
-        self._tls = HubTls(remote, self._checks)
+        self._tls = None
 
     def update_urls(self, info: HubInfo) -> None:
         """Update the discovered URLs from the hub's INFO."""
@@ -185,47 +193,63 @@ class RemoteConnector:
             secret = self._load_secret()
         except (OSError, ValueError) as error:
             return str(error)
-        try:
-            connection, received = await connect(self.remote, url)
-        except DialError as error:
-            return str(error)
-        with connection:
-            stream = LayeredStream(connection)
-            try:
-                ip, port = connection.getpeername()[:2]
-                ws_compressed = await self._open_transport(stream, url, received)
-                handshake = self._create_handshake(
-                    url, secret, cid, secured=stream.tls is not None, ws_compressed=ws_compressed
-                )
-                outcome = await self._run_handshake(stream, handshake, url, received if stream.tls is None else b"")
-            except DialError as error:
-                return str(error)
-            except OSError as error:
-                return format_os_error(error)
-            prefix = leaf_prefix(ip, port, cid, websocket=url.websocket)
-            # Do not register the connection if the remote was removed during the handshake.
-            await trio.lowlevel.checkpoint_if_cancelled()
-            if isinstance(outcome, LeafEstablished):
-                hub_connection = HubConnection(
-                    stream=stream, established=outcome, ip=ip, port=port, websocket=url.websocket
-                )
-                adopted = self._host.adopt(self, cid, hub_connection, now_ns=time.time_ns())
-                if isinstance(adopted, trio.Event):
-                    self.update_urls(outcome.info)
-                    return adopted
-                outcome = adopted
-            await self._close_with_error(stream, outcome, prefix)
-            return outcome
+        hop, is_reached = first_hop(self.remote, url), False
+
+        async def connect(link: Link) -> trio.Event | LeafFailed:
+            nonlocal is_reached
+            is_reached = True
+            return await self._establish(link, url, secret, cid)
+
+        outcome = await dial(hop.host, hop.port, connect, is_final=_is_final, timeout_s=hop.timeout_s)
+        return f"failed to connect to proxy: {outcome}" if self.remote.proxy.url and not is_reached else outcome
+
+    async def _establish(self, link: Link, url: LeafUrl, secret: Secret | None, cid: int) -> trio.Event | LeafFailed:
+        """Run the handshake and hand the connection over. May raise LinkError or OSError."""
+        stream, remote = link.stream, self.remote
+        received = await open_tunnel(stream, remote.proxy, url) if remote.proxy.url else b""
+        ws_compressed = await self._open_transport(stream, url, received)
+        handshake = self._create_handshake(
+            url, secret, cid, secured=stream.tls is not None, ws_compressed=ws_compressed
+        )
+        outcome = await run_handshake(
+            stream,
+            handshake,
+            first_timeout_ns=remote.first_info_timeout_ns,
+            rtt_thresholds_ns=remote.compression.rtt_thresholds_ns,
+            start_tls=partial(self._start_tls, stream, url),
+            received=received if stream.tls is None else b"",
+        )
+        # Do not register the connection if the remote was removed during the handshake.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if isinstance(outcome, LeafEstablished):
+            connection = HubConnection(
+                stream=stream, established=outcome, ip=link.ip, port=link.port, websocket=url.websocket
+            )
+            adopted = self._host.adopt(self, cid, connection, now_ns=time.time_ns())
+            if isinstance(adopted, trio.Event):
+                self.update_urls(outcome.info)
+                return adopted
+            outcome = adopted
+        failed = outcome or handshake.on_timeout()
+        prefix = leaf_prefix(link.ip, link.port, cid, websocket=url.websocket)
+        self._log.error(f"{prefix} - {'Leafnode Error ' if failed.from_peer else ''}{failed.text}")
+        await send_error(stream, failed.err)
+        return failed
+
+    async def _start_tls(self, stream: LayeredStream, url: LeafUrl, received: bytes) -> None:
+        if self._tls is None:
+            self._tls = build_hub_tls(self.remote, self._checks("Leafnode", self.remote.tls or TlsOptions()))
+        await self._tls.connect(stream, url.host, received)
 
     async def _open_transport(self, stream: LayeredStream, url: LeafUrl, received: bytes) -> bool:
         """Set up the TLS and WebSocket layers that precede INFO.
 
-        Return whether they compress; raise DialError on failure.
+        Return whether they compress; raise LinkError on failure.
         """
         tls = self.remote.tls
         tls_first = url.tls or tls is not None if url.websocket else tls is not None and _is_handshake_first(tls)
         if tls_first:
-            await self._tls.start_tls(stream, url, received)
+            await self._start_tls(stream, url, received)
         return await upgrade(stream, self.remote, url) if url.websocket else False
 
     def _create_handshake(
@@ -250,68 +274,17 @@ class RemoteConnector:
         with open(path, "rb") as file:
             return parse_credentials(file.read(), path=path)
 
-    async def _run_handshake(
-        self, stream: LayeredStream, handshake: OutboundHandshake, url: LeafUrl, received: bytes
-    ) -> LeafOutcome:
-        """Drive the handshake to completion. May raise DialError or OSError."""
-        has_info, deadline = False, trio.current_time() + self.remote.first_info_timeout_ns / 1e9
-        step: LeafStep | None = handshake.receive(received) if received else None
-        while True:
-            outcome = await self._advance(stream, handshake, url, step)
-            if outcome is not None:
-                return outcome
-            if handshake.has_info and not has_info:
-                has_info, deadline = True, trio.current_time() + SECOND_INFO_TIMEOUT_S
-            with trio.move_on_at(deadline) as timeout:
-                data = await stream.recv()
-            if timeout.cancelled_caught:
-                return handshake.on_timeout()
-            if not data:
-                return LeafFailed(text="the hub closed the connection")
-            step = handshake.receive(data)
-
-    async def _advance(
-        self, stream: LayeredStream, handshake: OutboundHandshake, url: LeafUrl, step: LeafStep | None
-    ) -> LeafOutcome | None:
-        """Flush handshake output and install the negotiated TLS and S2 layers."""
-        while True:
-            with trio.move_on_after(SECOND_INFO_TIMEOUT_S) as timeout:
-                data, handshake.output = handshake.output, b""
-                await stream.send(data)
-            if timeout.cancelled_caught:
-                return handshake.on_timeout()
-            match step:
-                case StartTls():
-                    await self._tls.start_tls(stream, url, step.received)
-                    step = handshake.on_tls_established()
-                case StartCompression():
-                    data = stream.start_compression(step.mode, self.remote.compression.rtt_thresholds_ns, step.received)
-                    handshake.on_compression_started(stream.compression)
-                    step = handshake.receive(data)
-                case LeafEstablished() | LeafFailed() | None:
-                    return step
-                case _:
-                    assert_never(step)
-
-    async def _close_with_error(self, stream: LayeredStream, failed: LeafFailed, prefix: str) -> None:
-        self._log.error(f"{prefix} - {'Leafnode Error ' if failed.from_peer else ''}{failed.text}")
-        if failed.err:
-            try:
-                with trio.move_on_after(CLOSE_TIMEOUT_S):
-                    await stream.send(f"-ERR '{failed.err}'\r\n".encode())
-                    await stream.send_eof()
-                    # Drain input; closing with unread data could reset the connection before the hub reads the -ERR.
-                    while await stream.recv():
-                        pass
-            except OSError:
-                pass  # already closed
-
     def _report(self, text: str, url: LeafUrl, attempt: int, *, connected: bool) -> None:
         again = "re-" if connected else ""
         write = self._log.error if self._should_report(attempt, connected) else self._log.debug
         write(
             f'Error trying to {again}connect as leafnode to remote server "{url.address}" (attempt {attempt}): {text}'
         )
+
+
+def _is_final(outcome: trio.Event | LeafFailed) -> bool:
+    """Return whether the hub's other addresses need no attempt: one has connected, or all would refuse alike."""
+    return isinstance(outcome, trio.Event) or bool(reconnect_delay(outcome.text))
 
 
 def _negotiated_options(remote: RemoteOptions) -> tuple[object, ...]:

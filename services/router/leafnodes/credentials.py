@@ -11,10 +11,10 @@ from msgspec import Struct
 from services.router.leafnodes.protocol import ConnectCredentials
 from services.shared.config.urls.leafnodes import LeafUrl
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
+from services.shared.identity.decorated import find_decorated
 from services.shared.identity.nkeys import public_key, sign
 from services.shared.telemetry.redaction import repr_without
 
-_BLOCK: Final = re.compile(r"\s*[^\n]*-{3,}[^\n]*-{3,}\r?\n([\w\-.=]+)\r?\n[^\n]*-{3,}[^\n]*-{3,}(?:\r?\n|$)")
 _SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)
 
 
@@ -34,7 +34,7 @@ class Secret(Struct, frozen=True, kw_only=True):
 def parse_credentials(raw: bytes, *, path: str) -> Secret:
     """Extract the JWT and seed from a creds file. Raise MalformedCredentialsError on failure."""
     try:
-        blocks = _BLOCK.findall(decode_trimmed_lines(raw))
+        blocks = list(find_decorated(decode_trimmed_lines(raw)))
     except TextEncodingError as error:
         raise MalformedCredentialsError(f'LeafNode Remote Credentials file "{path}" malformed: {error}') from None
     if len(blocks) < 2:

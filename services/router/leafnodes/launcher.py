@@ -10,15 +10,11 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec.structs import replace
 
-from services.router.connections.connect_handler import DeferAuth
 from services.router.lifecycle.core import RouterCore
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
 from services.shared.net.tls_checks import ChecksFor
-from services.shared.process.role_plan import (
-    LEAF_LISTENER,
-    RolePlan,
-)
+from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 
 if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
@@ -36,23 +32,15 @@ class LeafnodeLauncher:
         nursery: trio.Nursery,
         *,
         cluster: Callable[[], str],
-        defer_auth: DeferAuth,
         on_started: Callable[[LeafnodeService], None],
     ) -> None:
         self._plan = plan
         self._core = core
         self._nursery = nursery
         self._cluster = cluster
-        self._defer_auth = defer_auth
         self._on_started = on_started
         self._service: LeafnodeService | None = None
         self._config: LeafnodeConfig | None = None
-
-    @property
-    def directory(self) -> AuthDirectory:
-        """The users and accounts available to leafnodes."""
-        assert self._service is not None, "a leafnode has connected, so the service is running"
-        return self._service.connect_handler.directory
 
     def peers(self) -> Sequence[LeafPeer]:
         """Return the established leafnode connections."""
@@ -76,9 +64,7 @@ class LeafnodeLauncher:
             return
         from services.router.leafnodes.setup import build_leafnode_service
 
-        self._service = build_leafnode_service(
-            self._plan, self._core, config, cluster=self._cluster, defer_auth=self._defer_auth
-        )
+        self._service = build_leafnode_service(self._plan, self._core, config, cluster=self._cluster)
         self._on_started(self._service)
         if LEAF_LISTENER in self._plan.sockets:
             listener = socket.socket(fileno=os.dup(self._plan.sockets[LEAF_LISTENER]))

@@ -17,6 +17,11 @@ from msgspec import Struct
 
 from services.router.leafnodes.protocol import LINE_BYTES_MAX, HubInfo, encode_compression_info, parse_hub_info
 from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
+from services.shared.cluster.links.handshake import (
+    Handshake,
+    StartCompression,
+    StartTls,
+)
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.wire import errors
 
@@ -34,22 +39,6 @@ class LeafEstablished(Struct, frozen=True, kw_only=True):
     info: HubInfo
     rest: bytes
     compression: str = ""
-
-
-class StartTls(Struct, frozen=True, kw_only=True):
-    """The caller must run the TLS handshake, starting with the bytes in `received`, then call `on_tls_established`."""
-
-    received: bytes
-
-
-class StartCompression(Struct, frozen=True, kw_only=True):
-    """The caller must flush `output`, then enable S2 in both directions.
-
-    `received` is input that is already compressed.
-    """
-
-    mode: str
-    received: bytes
 
 
 class LeafFailed(Struct, frozen=True, kw_only=True):
@@ -70,7 +59,7 @@ ConnectEncoder: TypeAlias = Callable[[HubInfo, str], bytes]
 """Encodes CONNECT from the hub's INFO and the compression mode. May raise ValueError."""
 
 
-class OutboundHandshake:
+class OutboundHandshake(Handshake[LeafOutcome]):
     """State of one handshake. The caller sends and clears `output`.
 
     `tls` is whether this side requires TLS, or None if the transport needs no upgrade. `compression` is the local mode,
@@ -87,7 +76,6 @@ class OutboundHandshake:
         "_negotiated_mode",
         "_received",
         "_tls",
-        "output",
     )
 
     def __init__(self, *, cluster: str, connect: ConnectEncoder, tls: bool | None, compression: str, cid: int) -> None:
@@ -101,11 +89,6 @@ class OutboundHandshake:
         self._hub: HubInfo | None = None
         self._received = b""
         self.output = b""
-
-    @property
-    def has_info(self) -> bool:
-        """Whether the hub's initial INFO has arrived."""
-        return self._hub is not None
 
     def receive(self, data: bytes) -> LeafStep | None:
         """Process input. Return the outcome, an action for the caller, or None if more input is needed."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from services.router.auth.authenticate import AuthContext
+from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.connections.metadata import ConnectionMetadata
 from services.router.leafnodes.registry import build_leaf_metadata, leaf_prefix
 from services.shared.identity.certificates import PeerCertificate
@@ -14,6 +16,7 @@ class TransportInfo(Struct, frozen=True, kw_only=True):
 
     websocket: bool = False
     tls: tuple[str, str] = ("", "")
+    certificate_der: bytes | None = None
     certificate: PeerCertificate | None = None
 
 
@@ -33,6 +36,21 @@ class PendingLeaf(Struct, frozen=True, kw_only=True):
     @property
     def log_prefix(self) -> str:
         return leaf_prefix(self.ip, self.port, self.cid, websocket=self.transport.websocket)
+
+    @property
+    def auth_context(self) -> AuthContext:
+        transport = self.transport
+        return AuthContext(
+            listener=ListenerKind.LEAF,
+            connection_type=ConnectionType.LEAFNODE_WS if transport.websocket else ConnectionType.LEAFNODE,
+            nonce=self.nonce,
+            remote_ip=self.ip,
+            certificate=transport.certificate,
+            tls=bool(transport.tls[0]),
+            cid=self.cid,
+            tls_version=transport.tls[0],
+            tls_cipher=transport.tls[1],
+        )
 
     @property
     def metadata(self) -> ConnectionMetadata:

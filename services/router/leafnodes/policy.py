@@ -25,12 +25,13 @@ from services.shared.config.options.node import Options
 from services.shared.engine.handover import TimeoutOverrides
 from services.shared.engine.limits import peer_timeouts
 from services.shared.identity.permissions import Permissions, SubjectPermission
+from services.shared.subjects.permission_entries import split_entry
 
 JETSTREAM_SUBJECTS: Final = ("$JS.API.>", "$KV.>", "$OBJ.>")
 SYSTEM_JETSTREAM_SUBJECTS: Final = (*JETSTREAM_SUBJECTS, "$JSC.>", "$NRG.>")
 """Subjects denied on a leafnode connection unless both sides share a JetStream domain."""
 
-_VERSION: Final = re.compile(r"v?(\d+)\.(\d+)\.(\d+)")
+_VERSION: Final = re.compile(r"v?([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
 
 
 class LeafPolicy(Struct, frozen=True, kw_only=True):
@@ -45,6 +46,7 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     min_version: str
     isolate: bool
     ping_interval_ns: int
+    websocket_ping_interval_ns: int = 0
     timeouts: TimeoutOverrides
     open_accounts: frozenset[str] = frozenset()
     """Accounts with an empty `default_js_domain`: their JetStream subjects cross leafnode connections."""
@@ -52,6 +54,12 @@ class LeafPolicy(Struct, frozen=True, kw_only=True):
     """Leafnodes in this server's domain may use its streams."""
     extends_hub: bool = False
     """Whether this server requests to extend a hub in the same JetStream domain."""
+    pinned_certs: tuple[str, ...] = ()
+    """The pins of the leafnode listener."""
+
+    def ping_interval_for(self, *, websocket: bool) -> int:
+        """Return a connection's ping interval in nanoseconds. That of the `websocket` block wins where it applies."""
+        return (websocket and self.websocket_ping_interval_ns) or self.ping_interval_ns
 
     def blocked_subjects(self, account: str, *, is_system: bool) -> tuple[str, ...]:
         """Return the JetStream subjects denied on this account's leafnode connections."""
@@ -81,13 +89,19 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
         extends_hub=may_extend and domain.extension_hint != "no_extend" and not open_accounts,
         directory=_with_leafnode_users(leafnodes, directory)
         if leafnodes.users
-        else _with_client_users(leafnodes, directory),
+        else _with_client_users(options, leafnodes, directory),
         default_account=leafnodes.account or GLOBAL_ACCOUNT,
         auth_timeout_ns=leaf_auth_timeout_ns(leafnodes),
         min_version=leafnodes.min_version,
         isolate=leafnodes.isolate,
-        ping_interval_ns=options.ping_interval_ns,
-        timeouts=peer_timeouts(write_deadline_ns=leafnodes.write_deadline_ns, write_timeout=leafnodes.write_timeout),
+        pinned_certs=() if leafnodes.tls is None else leafnodes.tls.pinned_certs,
+        ping_interval_ns=leafnodes.ping_interval_ns or options.ping_interval_ns,
+        websocket_ping_interval_ns=0 if options.websocket is None else max(options.websocket.ping_interval_ns, 0),
+        timeouts=peer_timeouts(
+            write_deadline_ns=leafnodes.write_deadline_ns,
+            write_timeout=leafnodes.write_timeout,
+            ping_max=leafnodes.ping_max,
+        ),
     )
 
 
@@ -97,8 +111,12 @@ def leaf_auth_timeout_ns(leafnodes: LeafnodesOptions) -> int:
     return leafnodes.auth_timeout_ns or default_ns
 
 
-def _with_client_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
-    policy = replace(directory.listeners[ListenerKind.CLIENT], map_certificates=_maps_certificates(leafnodes))
+def _with_client_users(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
+    policy = replace(
+        directory.listeners[ListenerKind.CLIENT],
+        map_certificates=_maps_certificates(leafnodes),
+        websocket_no_auth_user="" if options.websocket is None else options.websocket.no_auth_user,
+    )
     return replace(directory, listeners=MappingProxyType({ListenerKind.LEAF: policy}))
 
 
@@ -147,9 +165,17 @@ def build_leaf_permissions(
 ) -> Permissions:
     """Combine the rules for inbound (`publish`) and outbound (`subscribe`) messages on a leafnode connection."""
     return Permissions(
-        publish=_add_denied(incoming, tuple(incoming_denied)),
+        publish=_add_denied(incoming and _without_queues(incoming), tuple(incoming_denied)),
         subscribe=_add_denied(outgoing, tuple(outgoing_denied)),
         responses=None if responses is None else responses.responses,
+    )
+
+
+def _without_queues(permission: SubjectPermission) -> SubjectPermission:
+    """Apply a hub's subscribe permission to the messages that it sends. The hub enforces the rules for queue groups."""
+    allow = permission.allow and tuple(split_entry(entry).subject for entry in permission.allow)
+    return SubjectPermission(
+        allow=allow, deny=tuple(entry for entry in permission.deny if not split_entry(entry).queue)
     )
 
 

@@ -16,8 +16,10 @@ from services.shared.cluster.routes.protocol import (
     render,
 )
 from services.shared.identity.permissions import Permissions, SubjectPermission
+from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 LEAF_PROTOCOL: Final = TRACING_PROTOCOL
 
@@ -124,7 +126,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         domain=reader.string("domain"),
         headers=reader.boolean("headers"),
         is_hub=reader.boolean("is_hub"),
-        deny_publish=reader.strings("deny_pub"),
+        deny_publish=_read_entries(reader, "deny_pub", queues=True),
         isolate=reader.boolean("isolate"),
         remote_account=reader.string("remote_account"),
         compress_mode=reader.string("compress_mode"),
@@ -227,7 +229,8 @@ def _encode_info(server: LocalServerInfo, *, cluster: str, client_id: int, value
             **values,
             "api_lvl": server.api_level,
             "info_on_connect": True,
-            "leafnode_urls": server.urls,
+            # An empty list is encoded. Without the field, older nats-servers report that they have dialed the wrong port.
+            "leafnode_urls": list(server.urls),
         },
     )
 
@@ -297,17 +300,25 @@ def _parse_permission(value: object, name: str) -> SubjectPermission | None:
     if not isinstance(value, dict):
         raise MalformedLineError(f"expected an object for {name!r}")
     reader = FieldReader(value)
-    allow, deny = reader.strings("allow"), reader.strings("deny")
+    allow, deny = (_read_entries(reader, field, queues=name == "import") for field in ("allow", "deny"))
     if not allow and not deny:
         return None
     return SubjectPermission(allow=allow or None, deny=deny)
 
 
+def _read_entries(reader: FieldReader, name: str, *, queues: bool) -> tuple[str, ...]:
+    entries = reader.strings(name)
+    for entry in entries:
+        if (error := find_entry_error(entry, queues=queues)) is not None:
+            raise MalformedLineError(f"invalid permission in {name!r}: {error}")
+    return entries
+
+
 def redact_leaf_connect(text: bytes, *, secret: Iterable[str] = ("pass", "auth_token", "sig", "jwt")) -> str:
     """Format CONNECT for the log with secrets redacted."""
     try:
-        values = json.loads(text)
-    except ValueError:
+        values = parse_json(text)
+    except InvalidJsonError:
         return "(invalid JSON)"
     if not isinstance(values, dict):
         return "(not a JSON object)"

@@ -140,6 +140,12 @@ class LeafRegistry:
                 return existing
         return None
 
-    def reaches_cluster(self, cluster: str, account: str) -> bool:
-        """Return whether the account already has a leafnode connection to `cluster`."""
-        return bool(cluster) and any(p.cluster == cluster and p.account == account for p in self._peers.values())
+    def is_hub_of(self, cluster: str, account: str) -> bool:
+        """Return whether a leafnode of `cluster` has connected to this server in the account."""
+        inbound = (peer for peer in self._peers.values() if not peer.solicited and not peer.spoke)
+        return bool(cluster) and any(peer.cluster == cluster and peer.account == account for peer in inbound)
+
+    def has_same_hub(self, new: LeafPeer) -> bool:
+        """Return whether another remote joins the same two accounts with the same cluster, doubling each message."""
+        link = new.cluster, new.account, new.remote_account
+        return bool(new.cluster) and any((p.cluster, p.account, p.remote_account) == link for p in self._peers.values())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from functools import partial
 
 import trio
 from msgspec import Struct
@@ -26,7 +27,7 @@ from services.router.leafnodes.protocol import (
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls
 from services.router.listeners.accept import accept_loop
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.routes.backoff import ErrorReporting
+from services.shared.cluster.links.backoff import ErrorReporting
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls.leafnodes import LeafUrl
@@ -34,6 +35,7 @@ from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.system.events import EventClient
+from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -75,7 +77,7 @@ class LeafnodeService:
         self._nursery: trio.Nursery | None = None
         self._connectors: dict[tuple[object, ...], RemoteConnector] = {}
         self._last_errors: dict[int, str] = {}
-        self._missing_accounts: frozenset[str] = frozenset()
+        self._missing_accounts: set[str] = set()
 
     @property
     def registry(self) -> LeafRegistry:
@@ -108,7 +110,7 @@ class LeafnodeService:
         remotes = [remote for remote in self._remotes.remotes if not remote.disabled and self._has_account(remote)]
         desired = {remote.identity: remote for remote in remotes}
         reconnect_s = self._remotes.reconnect_ns / 1e9
-        closing: list[trio.Event] = []
+        stopped: set[RemoteConnector] = set()
         for identity, connector in tuple(self._connectors.items()):
             remote = desired.get(identity)
             if remote is not None and connector.can_reload(remote):
@@ -116,7 +118,10 @@ class LeafnodeService:
                 continue
             del self._connectors[identity]
             connector.stop()
-            for cid in [cid for cid, known in self._solicited.items() if known is connector]:
+            stopped.add(connector)
+        closing: list[trio.Event] = []
+        for cid, connector in self._solicited.items():
+            if connector in stopped:
                 closing.append(self._closed_events[cid])
                 self._engine.close(cid, CloseReason.CLIENT_CLOSED)
         for identity, remote in desired.items():
@@ -130,7 +135,7 @@ class LeafnodeService:
                     log=self._log,
                 )
                 self._connectors[identity] = connector
-                self._nursery.start_soon(self._run_connector, connector, tuple(closing))
+                self._nursery.start_soon(self._run_connector, connector, closing)
 
     def _has_account(self, remote: RemoteOptions) -> bool:
         """Return whether the remote's account is loaded. This is checked again when the resolver adds accounts."""
@@ -138,15 +143,18 @@ class LeafnodeService:
         if not known and remote.account not in self._missing_accounts:
             name = remote.account
             self._log.error(f"Unable to lookup account {name} for solicited leafnode connection: account missing")
-        self._missing_accounts = (
-            self._missing_accounts - {remote.account} if known else self._missing_accounts | {remote.account}
-        )
+        (self._missing_accounts.discard if known else self._missing_accounts.add)(remote.account)
         return known
 
-    async def _run_connector(self, connector: RemoteConnector, closing: tuple[trio.Event, ...]) -> None:
-        """Run a connector once the old connections have closed; two connections to one cluster would look like a loop."""
-        for closed in closing:
-            await closed.wait()
+    async def _run_connector(self, connector: RemoteConnector, closing: list[trio.Event]) -> None:
+        """Run a connector once the old connections have closed; two connections to one cluster would look like a loop.
+
+        The connectors of one reload share `closing`, and remove the connections that have closed from it.
+        """
+        while closing:
+            await closing[-1].wait()
+            while closing and closing[-1].is_set():
+                closing.pop()
         await connector.run()
 
     def stop_accepting(self) -> None:
@@ -246,10 +254,17 @@ class LeafnodeService:
         self._log.info(f"{peer.log_prefix} - Leafnode connection created for account: {peer.account} ")
         closed = self._closed_events[cid] = trio.Event()
         self._solicited[cid] = connector
-        handover = self.connect_handler.solicited_handover(peer, remote, info)
-        fd, layers = connection.stream.detach(connection.established.rest)
-        self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls, framing=layers.framing, s2=layers.s2)
-        self.connect_handler.on_connected(peer)
+        # The engine never reports the end of a connection that it did not get.
+        on_failure = partial(self.on_closed, cid, CloseReason.INTERNAL_ERROR, "")
+        with Boundary(self._log, "a leafnode handshake", on_failure=on_failure):
+            handover = self.connect_handler.solicited_handover(peer, remote, info)
+            fd, layers = connection.stream.detach(connection.established.rest)
+            self._engine.adopt(
+                fd, handover, received=layers.received, tls=layers.tls, framing=layers.framing, s2=layers.s2
+            )
+        if not closed.is_set():
+            with Boundary(self._log, "a system event"):
+                self.connect_handler.on_connected(peer)
         return closed
 
     def pop_last_error(self, cid: int) -> str:

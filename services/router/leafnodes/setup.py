@@ -8,8 +8,7 @@ from msgspec.structs import replace
 
 from services.router.auth.directory import AuthDirectory
 from services.router.config.advertise import split_host_port
-from services.router.config.compiler import JETSTREAM_API_LEVEL, leafnode_urls, websocket_urls
-from services.router.connections.connect_handler import DeferAuth
+from services.router.config.compiler import JETSTREAM_API_LEVEL, advertises_leafnodes, leafnode_urls, websocket_urls
 from services.router.leafnodes.acceptor import LeafListenerConfig
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.policy import compile_leaf_policy
@@ -17,7 +16,7 @@ from services.router.leafnodes.protocol import LocalServerInfo
 from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
 from services.router.lifecycle.core import RouterCore
 from services.router.listeners.config import compile_leafnode_tls
-from services.shared.cluster.routes.backoff import ErrorReporting
+from services.shared.cluster.links.backoff import ErrorReporting
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
 from services.shared.net.tls import build_tls_client
@@ -27,7 +26,7 @@ from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODU
 
 
 def build_leafnode_service(
-    plan: RolePlan, core: RouterCore, config: LeafnodeConfig, *, cluster: Callable[[], str], defer_auth: DeferAuth
+    plan: RolePlan, core: RouterCore, config: LeafnodeConfig, *, cluster: Callable[[], str]
 ) -> LeafnodeService:
     """Create the leafnode service and its CONNECT handler."""
     # A server with remotes needs a cluster name even if it is not clustered.
@@ -36,9 +35,7 @@ def build_leafnode_service(
     def local_cluster() -> str:
         return cluster() or (fallback if service.has_remotes else "")
 
-    connect_handler = LeafConnectHandler(
-        core, policy=config.policy, server=config.server, cluster=local_cluster, defer_auth=defer_auth
-    )
+    connect_handler = LeafConnectHandler(core, policy=config.policy, server=config.server, cluster=local_cluster)
     service = LeafnodeService(config, engine=core.engine, connect_handler=connect_handler, log=core.log)
     return service
 
@@ -85,7 +82,7 @@ def _local_server(plan: RolePlan, options: Options, leafnodes: LeafnodesOptions)
         max_payload_bytes=options.max_payload_bytes,
         api_level=JETSTREAM_API_LEVEL,
         urls=leafnode_urls(options, plan.ports),
-        ws_urls=websocket_urls(options, plan.ports),
+        ws_urls=websocket_urls(options, plan.ports) if advertises_leafnodes(options) else (),
         tls_required=leafnodes.tls is not None,
         tls_verify=leafnodes.tls is not None and (leafnodes.tls.verify or leafnodes.tls.verify_and_map),
         jetstream=options.jetstream is not None,

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from services.router.accounts.import_installer import ImportInstaller
 from services.router.auth.directory import AuthDirectory, ListenerKind
+from services.router.auth.logins import Logins
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
@@ -32,4 +33,5 @@ class RouterCore(Struct, frozen=True, kw_only=True):
     counts: ConnectionCounts
     engine: ForwardingEngine
     imports: ImportInstaller
+    logins: Logins
     connect_handler: ConnectHandler

@@ -122,14 +122,16 @@ class Reloader:
                 connection_type=metadata.connection_type,
                 proxy_key=metadata.proxy_key,
             )
-            jwt_outcome = recheck_jwt_user(session, before=before, after=after, now_ns=self._connect_handler.wall_ns())
+            jwt_outcome = recheck_jwt_user(
+                session, before=before, after=after, now_ns=self._connect_handler.logins.wall_ns()
+            )
             if not isinstance(jwt_outcome, Close):
                 self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.username)
             return self._apply_outcome(view, metadata, jwt_outcome)
         if metadata.user_kind is UserKind.CALLOUT:
             from services.router.lifecycle.callout_clients import recheck_callout_client  # Lazy import: rarely used.
 
-            now_ns = self._connect_handler.wall_ns()
+            now_ns = self._connect_handler.logins.wall_ns()
             callout_outcome = recheck_callout_client(metadata, before=before, after=after, now_ns=now_ns)
             if not isinstance(callout_outcome, Close):
                 self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.user)
@@ -182,8 +184,7 @@ class Reloader:
             subs_max=subscription_limit(authorized.limits.max_subscriptions),
         )
         self._engine.set_metadata(cid, metadata.with_authorization(authorized).encode())
-        if self._connect_handler.expiries is not None:
-            self._connect_handler.expiries.schedule(cid, authorized)
+        self._connect_handler.logins.schedule_expiry(cid, authorized)
         for removed in self._engine.set_permissions(cid, self._permission_cache.get(authorized.permissions)):
             user = metadata.user
             self._log.info(

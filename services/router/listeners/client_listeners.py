@@ -92,6 +92,11 @@ class ClientListeners:
     def apply(self, handshakers: Handshakers) -> None:
         """Use the prepared handshakers for new connections."""
         self._stop_accepting()
+        self._setup.pinned_certs = {
+            listener: handshaker.config.tls.pinned_certs
+            for listener, handshaker in handshakers.items()
+            if handshaker is not None and handshaker.config.tls is not None
+        }
         for listener, fd in self._sockets.items():
             handshaker = handshakers.get(listener)
             if handshaker is None:

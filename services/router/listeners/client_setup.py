@@ -6,7 +6,7 @@ itself (ADR-0003).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec import Struct
@@ -16,11 +16,7 @@ from services.router.auth.directory import ListenerKind
 from services.router.auth.nonces import encode_nonce
 from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.metadata import (
-    CONNECTION_TYPES,
-    PendingClient,
-    pending_metadata,
-)
+from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.layers import TlsSession, WebsocketParams, WebsocketSession
@@ -78,6 +74,7 @@ class ClientSetup:
         "_ring",
         "leafnodes",
         "on_handshake_failed",
+        "pinned_certs",
     )
 
     def __init__(
@@ -85,6 +82,8 @@ class ClientSetup:
     ) -> None:
         self.leafnodes: LeafWebsocketHandler | None = None
         self.on_handshake_failed: Callable[[ClosedConnection], None] = lambda closed: None
+        self.pinned_certs: Mapping[ListenerKind, tuple[str, ...]] = {}
+        """The current pins, which a reload may have changed since a handshake began."""
         self._ring = ring
         self._engine = engine
         self._connect_handler = connect_handler

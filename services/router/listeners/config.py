@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import enabled_mqtt
 from services.router.listeners.handshaker import ListenerConfig
@@ -39,13 +41,21 @@ def compile_listener_config(options: Options, listener: ListenerKind, checks: Ch
     tls_config = (
         None
         if websocket.no_tls or websocket.tls is None
-        else _listener_tls(websocket.tls, TLS_FIRST, checks("Client", websocket.tls))
+        else _listener_tls(
+            websocket.tls, replace(TLS_FIRST, proxied=websocket.proxy_protocol), checks("Client", websocket.tls)
+        )
     )
     leafnodes = options.leafnodes is not None and options.leafnodes.port != 0
     rules = upgrade_rules(
         websocket, tls=tls_config is not None, leafnodes=leafnodes, mqtt=enabled_mqtt(options) is not None
     )
-    return ListenerConfig(listener=listener, tls=tls_config, upgrade=rules, max_payload_bytes=options.max_payload_bytes)
+    return ListenerConfig(
+        listener=listener,
+        tls=tls_config,
+        upgrade=rules,
+        max_payload_bytes=options.max_payload_bytes,
+        proxied=websocket.proxy_protocol,
+    )
 
 
 def _client_tls(tls: TlsOptions, options: Options, checks: ChecksFor) -> TlsListenerConfig:
@@ -60,7 +70,12 @@ def compile_leafnode_tls(tls: TlsOptions, checks: ChecksFor) -> TlsListenerConfi
 
 def _listener_tls(tls: TlsOptions, mode: TlsMode, checks: HandshakeChecks) -> TlsListenerConfig:
     return TlsListenerConfig(
-        server=build_tls_server(tls), mode=mode, timeout_ns=tls.timeout_ns, rate=_rate_limiter(tls), checks=checks
+        server=build_tls_server(tls),
+        mode=mode,
+        timeout_ns=tls.timeout_ns,
+        rate=_rate_limiter(tls),
+        checks=checks,
+        pinned_certs=tls.pinned_certs,
     )
 
 

@@ -31,7 +31,9 @@ from services.router.websocket.handshake import upgrade
 from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeRules
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams
 from services.shared.identity.errors import CertificateError
+from services.shared.net.pins import UNPINNED_TEXT, matches_pins
 from services.shared.net.tls import SecureStream, TlsError
+from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -61,7 +63,7 @@ class Handshaker:
 
     async def handle_connection(self, connection: socket.socket, ip: str, port: int) -> None:
         """Run the handshakes, then hand the connection over to the engine or close it."""
-        with connection:
+        with connection, Boundary(self._log, "a client handshake"):
             try:
                 if self.config.upgrade is None:
                     await self._handle_client(connection, ip, port)
@@ -76,12 +78,7 @@ class Handshaker:
         client = self._create_client(ip, port)
         # Omit `client_ip`: the real address is unknown until the PROXY header arrives.
         info_line = self._setup.initial_info(replace(client, ip="") if self.config.proxied else client)
-        try:
-            result = await self._negotiate(connection, client, info_line)
-        except ProxyHeaderError as error:
-            self._log.warn(f"Error reading PROXY protocol header from {ip}:{port}: {error}")
-            self._setup.record_failure(client, CloseReason.PROTOCOL_VIOLATION, now_ns=time.time_ns())
-            return
+        result = await self._negotiate(connection, client, info_line)
         if result is None:
             return
         if result.source is not None:
@@ -102,21 +99,31 @@ class Handshaker:
     async def _negotiate(
         self, connection: socket.socket, client: PendingClient, info_line: bytes
     ) -> TlsEstablished | Plaintext | None:
-        if self.config.tls is not None:
-            return await self._negotiate_tls(connection, client, info_line)
-        header = await receive_proxy_header(trio.socket.from_stdlib_socket(connection), info_line=info_line)
+        try:
+            if self.config.tls is not None:
+                return await self._negotiate_tls(connection, client, info_line)
+            header = await receive_proxy_header(trio.socket.from_stdlib_socket(connection), info_line=info_line)
+        except ProxyHeaderError as error:
+            self._log.warn(f"Error reading PROXY protocol header from {client.ip}:{client.port}: {error}")
+            self._setup.record_failure(client, CloseReason.PROTOCOL_VIOLATION, now_ns=time.time_ns())
+            return None
         return Plaintext(received=header.rest, source=header.source)
 
     async def _handle_websocket(self, connection: socket.socket, rules: UpgradeRules, ip: str, port: int) -> None:
         client = self._create_client(ip, port)
-        session = None
-        if self.config.tls is not None:
-            secured = await self._negotiate_tls(connection, client, b"")
-            if not isinstance(secured, TlsEstablished):
-                return
-            session = secured.session
-        stream = trio.socket.from_stdlib_socket(connection)
-        outcome = await upgrade(stream if session is None else SecureStream(stream, session), rules)
+        result: TlsEstablished | Plaintext | None = Plaintext(received=b"")
+        if self.config.tls is not None or self.config.proxied:
+            result = await self._negotiate(connection, client, b"")
+        if result is None:
+            return
+        if result.source is not None:
+            client = replace(client, ip=result.source.ip, port=result.source.port)
+        stream, session = trio.socket.from_stdlib_socket(connection), None
+        if isinstance(result, Plaintext):
+            outcome = await upgrade(stream, rules, received=result.received)
+        else:
+            session = result.session
+            outcome = await upgrade(SecureStream(stream, session), rules)
         if isinstance(outcome, str):
             self._log.error(f"{client.log_prefix} - websocket handshake error: {outcome}")
             return
@@ -149,9 +156,11 @@ class Handshaker:
             if client.listener is ListenerKind.CLIENT:
                 self._log.debug(f"{client.log_prefix} - Starting TLS client connection handshake")
 
-        result = await negotiate_tls(
-            connection, self.config.tls, info_line=info_line, now_ns=time.monotonic_ns, on_start=on_start
-        )
+        tls = self.config.tls if self.config.upgrade is None else self.config.tls.for_slow_links(connection)
+        result = await negotiate_tls(connection, tls, info_line=info_line, now_ns=time.monotonic_ns, on_start=on_start)
+        pins = self._setup.pinned_certs.get(client.listener, ())
+        if isinstance(result, TlsEstablished) and not matches_pins(result.session.peer_certificate_der, pins):
+            result = HandshakeFailed(reason=CloseReason.TLS_HANDSHAKE_FAILURE, text=UNPINNED_TEXT, level="ERR")
         if isinstance(result, HandshakeFailed):
             if result.text:
                 write = self._log.error if result.level == "ERR" else self._log.debug

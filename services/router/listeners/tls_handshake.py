@@ -18,6 +18,7 @@ from services.router.listeners.proxy_protocol import SourceAddress
 from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.shared.net.handshake_socket import HandshakeSocket
+from services.shared.net.round_trips import allowance_s
 from services.shared.net.tls import (
     READ_BYTES,
     ByteStream,
@@ -43,6 +44,11 @@ class TlsListenerConfig(Struct, frozen=True, kw_only=True):
     timeout_ns: int
     rate: HandshakeRateLimiter | None = None
     checks: HandshakeChecks = NO_CHECKS
+    pinned_certs: tuple[str, ...] = ()
+
+    def for_slow_links(self, connection: socket.socket) -> TlsListenerConfig:
+        """Extend the timeout by the allowance for the round trip, for a connection that may be a leafnode."""
+        return replace(self, timeout_ns=self.timeout_ns + round(allowance_s(connection) * 1e9))
 
 
 class TlsEstablished(Struct, frozen=True, kw_only=True):
@@ -104,7 +110,9 @@ async def negotiate_tls(
                 progress = replace(progress, waited_for_choice=True, received=received)
             case Step.READ_PROXY_HEADER:
                 header = await receive_proxy_header(stream, received=progress.received)
-                progress, source = replace(progress, proxy_header_read=True, received=header.rest), header.source
+                # The proxy sends its header at once, so that says nothing about the client.
+                progress = replace(progress, proxy_header_read=True, waited_for_hello=False, received=header.rest)
+                source = header.source
             case Step.PLAINTEXT:
                 return Plaintext(received=progress.received, source=source)
             case Step.HANDSHAKE:

@@ -1,6 +1,7 @@
 """Sans-IO state machine that orders INFO, the PROXY header and the TLS handshake.
 
-No step repeats, so every connection reaches HANDSHAKE or PLAINTEXT. `tls_handshake` performs the I/O.
+Only the wait for a ClientHello repeats, once after a PROXY header, so every connection reaches HANDSHAKE or PLAINTEXT.
+`tls_handshake` performs the I/O.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def next_step(mode: TlsMode, progress: Progress) -> Step:
         return _after_info(mode, progress)
     if mode.handshake_first_ns is None:
         return Step.SEND_INFO
-    if mode.handshake_first_ns == 0 or progress.received or progress.proxy_header_read:
+    if mode.handshake_first_ns == 0 or progress.received:
         # No need to inspect the bytes: only a TLS-first client sends data before INFO.
         return Step.READ_PROXY_HEADER if mode.proxied and not progress.proxy_header_read else Step.HANDSHAKE
     return Step.SEND_INFO if progress.waited_for_hello else Step.AWAIT_CLIENT_HELLO

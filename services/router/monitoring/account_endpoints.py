@@ -10,6 +10,7 @@ from services.router.monitoring import accountz, accstatz, connz, subsz
 from services.router.monitoring.sources import MonitoringSources
 from services.router.monitoring.varz import ActiveConfig
 from services.shared.accounts.registry import jetstream_limits_by_account
+from services.shared.config.export_index import AccountExports
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceLatency
 from services.shared.engine.views import AccountView, SubscriptionView
@@ -102,7 +103,7 @@ class AccountEndpoints:
 
     def _account_statz(self, request: Request) -> dict[str, Any] | None:
         """Return statistics for the selected accounts. A single-account request with no results gets no response."""
-        requested = request.options.get("accounts", ())
+        requested = frozenset(request.options.get("accounts", ()))
         all_accounts = request.requester.account == ALL_ACCOUNTS
 
         def is_selected(name: str) -> bool:
@@ -170,12 +171,8 @@ def _tracked_imports(
     options: AccountOptions, accounts: Mapping[str, AccountOptions]
 ) -> Iterator[tuple[tuple[str, str], ServiceLatency]]:
     """Yield the service imports with latency tracking, keyed by exporting account and local subject."""
+    exports = AccountExports(accounts)
     for service in options.service_imports:
-        exports = accounts[service.account].service_exports
-        if any(export.latency is not None for export in exports):
-            # Lazy import: only needed with latency tracking.
-            from services.shared.config.import_validation import find_export
-
-            export = find_export(exports, service.subject)
-            if export is not None and export.latency is not None:
-                yield (service.account, service.to), export.latency
+        export = exports.find_service(service)
+        if export is not None and export.latency is not None:
+            yield (service.account, service.to), export.latency

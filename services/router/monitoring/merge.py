@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -11,6 +10,7 @@ from services.router.monitoring import connz, subsz
 from services.shared.config.units import parse_duration_ns
 from services.shared.system.request_options import FILTERS, OptionsError, parse_request_options
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
 
 JsonObject: TypeAlias = dict[str, Any]
 
@@ -69,7 +69,8 @@ class MergedRequest:
 
     def merge(self, local: bytes, others: Sequence[bytes]) -> bytes:
         """Combine the routers' responses into one."""
-        responses = [response for response in map(json.loads, (local, *others)) if "error" not in response]
+        decoded = (parse_json(text, bytes_max=BULK_BYTES_MAX) for text in (local, *others))
+        responses = [response for response in decoded if "error" not in response]
         if not responses:
             return local
         if self._options is not None:

@@ -54,6 +54,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         unreachable_routes=sources.unreachable_routes(),
         leaf_remotes=sum(not remote.disabled for remote in remotes),
         leaf_remotes_connected=sum(leaf.solicited for leaf in sources.leafnodes()),
+        internal_errors=sources.internal_errors(),
     )
 
 

@@ -20,6 +20,7 @@ from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.role_link.info import info_line
 from services.shared.telemetry.log import Logger
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
 
 QUERY_TIMEOUT_S: Final = 1.5
 POLL_S: Final = 1.0
@@ -70,7 +71,6 @@ class CloseSurplus(msgspec.Struct, tag=True):
 
 
 _Message: TypeAlias = ClusterView | ForwardApi | Query | Report | CountsChanged | CloseSurplus
-_DECODER: Final[msgspec.json.Decoder[_Message]] = msgspec.json.Decoder(_Message)
 
 
 class CountListener(Protocol):
@@ -170,7 +170,7 @@ class Siblings:
             self.listener.on_sibling_opened()
 
     def on_info(self, cid: int, text: bytes) -> None:
-        match _DECODER.decode(text):
+        match decode_json(text, _Message, bytes_max=BULK_BYTES_MAX):
             case ClusterView() as view:
                 self._on_cluster(
                     AdvertisedCluster(name=view.name, urls=view.urls, ws_urls=view.ws_urls, lame_duck=view.leaving)

@@ -51,6 +51,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     profile: Callable[[Requester, Mapping[str, Any]], None]
     is_lame_duck: Callable[[], bool]
     jetstream_stats: Callable[[], dict[str, Any]] = dict
+    internal_errors: Callable[[], dict[str, int]] = dict
     cluster_of: Callable[[str], str] = lambda server_id: ""
     unreachable_routes: Callable[[], list[str]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict

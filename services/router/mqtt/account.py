@@ -19,6 +19,7 @@ from services.router.mqtt.store import SessionStore
 from services.router.mqtt.streams import open_streams
 from services.router.mqtt.sweeper import Sweeper
 from services.shared.engine.mqtt import MqttEngine
+from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.quote import quote
 
@@ -57,7 +58,7 @@ class Account:
             self.client, self.store, self.consumers, router_id=router_id, publish_will=publish_will
         )
         self.sweeper = Sweeper(
-            self.client, self.store, self.ownership, self.locks, router_id=router_id, on_error=self._warn
+            self.client, self.store, self.ownership, self.locks, router_id=router_id, on_error=self._warn, log=log
         )
         self._engine = engine
         self._log = log
@@ -74,6 +75,9 @@ class Account:
                 self._engine.open_store(self.number, api_prefix=self.client.settings.api_prefix, domain=layout.domain)
             except StoreError as error:
                 opening.error, self._opening = str(error), None
+            except Exception as error:
+                report_internal_error(self._log, "the opening of an account's MQTT streams", error)
+                opening.error, self._opening = DESCRIPTION, None
             opening.done.set()
         if not opening.done.is_set():
             await opening.done.wait()

@@ -16,6 +16,7 @@ from services.router.mqtt.settings import Settings
 from services.shared.engine.events import Delivery
 from services.shared.engine.mqtt import MqttEngine
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RESPONSE_TAG: Final = 1 << 48
 """The first of the tags of MQTT's internal subscriptions."""
@@ -135,8 +136,8 @@ class Client:
 
         def is_final(found: list[Delivery]) -> bool:
             try:
-                responses.append(msgspec.json.decode(found[0].payload, type=kind))
-            except msgspec.DecodeError:
+                responses.append(decode_json(found[0].payload, kind))
+            except InvalidJsonError:
                 return False  # a client that subscribes to everything has responded
             error = responses[-1].error
             return error is None or (error.code != _TOO_MANY_REQUESTS and error.err_code != ErrorCode.UNAVAILABLE)

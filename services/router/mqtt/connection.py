@@ -25,6 +25,7 @@ from services.shared.engine.events import (
 )
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.mqtt import MqttEngine, SessionStart
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -121,6 +122,9 @@ class Connection:
             except StoreError as error:
                 self.account.distrust_streams()
                 self.fail(str(error))
+            except Exception as error:
+                report_internal_error(self._context.log, "an MQTT session", error)
+                self._context.engine.close(self._cid, CloseReason.INTERNAL_ERROR)
             del self._steps[0]
 
     async def _take(self, step: Step) -> None:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeAlias, TypeVar
 
-import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from services.router.mqtt.errors import StoreError
-from services.shared.engine.mqtt import Subscription
+from services.shared.engine.mqtt import Subscription, Uint32
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FORMAT: Final = 1
 NEVER_EXPIRES: Final = 0xFFFF_FFFF
+
+# A client can publish records, so every number is limited to what the engine and the timers accept.
+_Uint63: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -24,13 +27,13 @@ class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     format: int
     client_id: str
-    id: int
-    expiry_s: int
+    id: _Uint63
+    expiry_s: Uint32
     owner: str = ""
-    closed_ms: int = 0
+    closed_ms: _Uint63 = 0
     will: bytes = b""
-    will_id: int = 0
-    will_delay_s: int = 0
+    will_id: _Uint63 = 0
+    will_delay_s: Uint32 = 0
 
     @property
     def due_ms(self) -> int | None:
@@ -53,8 +56,8 @@ class SubscriptionList(Struct, frozen=True, kw_only=True):
     """The subscriptions of the session with this `id`. A number is never used twice."""
 
     format: int
-    id: int
-    last_number: int = 0
+    id: _Uint63
+    last_number: Annotated[int, Meta(ge=0, lt=1 << 31)] = 0
     entries: tuple[Subscription, ...] = ()
 
 
@@ -70,10 +73,10 @@ def decode_record(payload: bytes, kind: type[_Record]) -> _Record | None:
     if not payload:
         return None
     try:
-        if (version := msgspec.json.decode(payload, type=_Versioned).format) != FORMAT:
+        if (version := decode_json(payload, _Versioned).format) != FORMAT:
             raise StoreError(f"a session record has format {version}, which needs a later release")
-        return msgspec.json.decode(payload, type=kind)
-    except msgspec.DecodeError as error:
+        return decode_json(payload, kind)
+    except InvalidJsonError as error:
         raise StoreError(f"a session record is invalid: {error}") from None
 
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-import msgspec
 import trio
 from msgspec import Struct
 
@@ -24,7 +23,9 @@ from services.shared.config.options.mqtt import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, MqttEvent, MqttSessionEnded, MqttSessionRequested
 from services.shared.engine.mqtt import MqttEngine, MqttSettings
+from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 CLOCK_INTERVAL_S: Final = 10.0
 _POLL_S: Final = 0.01
@@ -90,7 +91,8 @@ class MqttService:
         if isinstance(event, MqttSessionRequested):
             account = self._accounts.get(event.account) or self._add_account(event.account)
             self._connections[event.cid] = Connection(self._context, account, cid=event.cid, client_id=event.client_id)
-        self._connections[event.cid].handle(event)
+        if (connection := self._connections.get(event.cid)) is not None:  # None if its first event failed
+            connection.handle(event)
 
     def on_message(self, message: Delivery) -> bool:
         """Return False if the message is for another component."""
@@ -147,8 +149,9 @@ class MqttService:
 
     def _on_eviction(self, account: Account, request: Delivery) -> None:
         async def release() -> None:
-            await account.locks.evict(request.payload.decode(errors="replace"))
-            self._engine.publish(account.number, request.reply, payload=b"")
+            with Boundary(self._core.log, "an MQTT take-over"):
+                await account.locks.evict(request.payload.decode(errors="replace"))
+                self._engine.publish(account.number, request.reply, payload=b"")
 
         # The response has no permission check, so it may only go to another router.
         if b"$MQTT.inbox." in request.reply:
@@ -178,7 +181,7 @@ class MqttService:
 def _decode_advisory(account: Account, message: Delivery) -> _Advisory | None:
     """Return an advisory about the account's own streams. Those of other domains cross leafnodes too."""
     try:
-        advisory = msgspec.json.decode(message.payload, type=_Advisory)
-    except msgspec.DecodeError:
+        advisory = decode_json(message.payload, _Advisory)
+    except InvalidJsonError:
         return None
     return advisory if advisory.domain == account.domain else None

@@ -17,6 +17,8 @@ from services.router.mqtt.locks import SessionLocks
 from services.router.mqtt.ownership import Ownership, router_subject, wall_ms
 from services.router.mqtt.records import State, decode_record
 from services.router.mqtt.store import STATE, Record, SessionStore
+from services.shared.telemetry.boundary import Boundary, report_internal_error
+from services.shared.telemetry.log import Logger
 
 INTERVAL_S: Final = 4.0
 PAUSE_MIN_S: Final = 0.05
@@ -52,6 +54,7 @@ class Sweeper:
         *,
         router_id: str,
         on_error: Callable[[StoreError], None],
+        log: Logger,
     ) -> None:
         self._client = client
         self._store = store
@@ -59,6 +62,7 @@ class Sweeper:
         self._locks = locks
         self._router_id = router_id
         self._on_error = on_error
+        self._log = log
         self._prefix = ""
         self._seq = 0
         self._owners: dict[str, str] = {}
@@ -81,6 +85,8 @@ class Sweeper:
                     await self._check_owners()
             except StoreError as error:
                 self._on_error(error)
+            except Exception as error:
+                report_internal_error(self._log, "a sweep of MQTT sessions", error)
             await trio.sleep(INTERVAL_S)
 
     async def run_timers(self) -> None:
@@ -101,7 +107,8 @@ class Sweeper:
         async for record in self._store.read_all(f"{STATE}*", after=self._seq):
             self._seq, key = record.seq, record.name.removeprefix(STATE)
             if not key.startswith(_PROBE):
-                self._note_state(key, record)
+                with Boundary(self._log, "a stored MQTT session"):
+                    self._note_state(key, record)
             elif record.payload == _ALIVE:
                 self._probes.pop(key.removeprefix(_PROBE), None)
             else:
@@ -178,6 +185,8 @@ class Sweeper:
             pass  # another router was first
         except StoreError as error:
             self._on_error(error)
+        except Exception as error:
+            report_internal_error(self._log, "a stored MQTT session", error)
         finally:
             self._locks.release(key, sweep)
 

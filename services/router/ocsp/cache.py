@@ -18,6 +18,7 @@ from services.router.ocsp.responses import CertificateInfo, Response, Status
 from services.shared.config.options.tls import OcspCacheOptions
 from services.shared.engine.layers import S2Error, S2Session
 from services.shared.files.atomic_write import write_atomically
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 
 FILE_NAME: Final = "cache.json"
 ENTRIES_MAX: Final = 100_000
@@ -132,10 +133,10 @@ class ResponseCache:
 
 
 def load_entries(directory: str) -> dict[str, CacheEntry]:
-    """Read the file, if there is one. Raise OSError or msgspec.DecodeError if it is unusable."""
+    """Read the file, if there is one. Raise OSError or InvalidJsonError if it is unusable."""
     try:
         with open(os.path.join(directory, FILE_NAME), "rb") as file:
-            return msgspec.json.decode(file.read(), type=dict[str, CacheEntry])
+            return decode_json(file.read(), dict[str, CacheEntry], bytes_max=BULK_BYTES_MAX)
     except FileNotFoundError:
         return {}
 
@@ -148,7 +149,7 @@ def save_changes(directory: str, changes: Changes) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
             stored = load_entries(directory)
-        except msgspec.DecodeError:
+        except InvalidJsonError:
             stored = {}  # The damage was reported when the cache was loaded.
         entries = {key: entry for key, entry in (stored | changes).items() if entry is not None}
         write_atomically(os.path.join(directory, FILE_NAME), msgspec.json.encode(entries))

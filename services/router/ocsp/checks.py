@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Final
 
-import msgspec
 import trio
 
 from services.router.ocsp.cache import CacheEntry, CacheStatistics, ResponseCache, load_entries, save_changes
@@ -21,6 +20,7 @@ from services.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions
 from services.shared.net.tls import TlsError, TlsHandshakeError, TlsServer, TlsSession
 from services.shared.net.tls_checks import LinkKind
 from services.shared.telemetry.log import Logger
+from services.shared.wire.untrusted_json import InvalidJsonError
 
 _DEFAULTS: Final = OcspPeerOptions()
 
@@ -138,7 +138,7 @@ class OcspChecks:
         if options.kind == "local":
             try:
                 entries = load_entries(options.directory)
-            except (OSError, msgspec.DecodeError) as error:
+            except (OSError, InvalidJsonError) as error:
                 self._log.warn(f"Unable to load OCSP peer cache: {error}")
             if previous is not None and previous.cache.options.directory == options.directory:
                 entries |= previous.cache.entries()  # Its last changes are still being saved.

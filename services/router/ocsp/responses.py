@@ -9,7 +9,7 @@ from hashlib import sha256
 from typing import Final, Literal, TypeAlias, TypeVar
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from services.shared.config.options.tls import OcspPeerOptions
 from services.shared.config.units import SECOND
-from services.shared.identity.certificates import format_name
+from services.shared.identity.certificates import format_name, malformed_errors
 
 Status: TypeAlias = Literal["good", "revoked", "unknown"]
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
@@ -30,15 +30,7 @@ _STATUSES: Final[dict[ocsp.OCSPCertStatus, Status]] = {
     ocsp.OCSPCertStatus.REVOKED: "revoked",
     ocsp.OCSPCertStatus.UNKNOWN: "unknown",
 }
-_MALFORMED: Final = (
-    ValueError,
-    TypeError,
-    UnsupportedAlgorithm,
-    x509.InvalidVersion,
-    x509.DuplicateExtension,
-    x509.UnsupportedGeneralNameType,
-)
-"""What `cryptography` raises for malformed input. It parses fields only when they are read."""
+_MALFORMED: Final = malformed_errors()
 
 
 class OcspError(ValueError):
@@ -182,7 +174,9 @@ def _responders(certificate: x509.Certificate) -> tuple[str, ...]:
 def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, *_MALFORMED):
+    except InvalidSignature:
+        return False
+    except _MALFORMED:
         return False
     return True
 

@@ -16,6 +16,7 @@ from services.router.ocsp.responses import ChainLink, OcspError, Response
 from services.router.ocsp.settings import StapleSettings
 from services.shared.config.units import SECOND
 from services.shared.files.atomic_write import write_atomically
+from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.times import format_go_duration, rfc3339
 
@@ -96,6 +97,10 @@ class Stapler:
             self._log.error(
                 f"Bad OCSP status update for certificate '{settings.cert_file}': {error}, trying again in {delay}"
             )
+            return
+        except Exception as error:
+            report_internal_error(self._log, "the update of an OCSP staple", error)
+            self._failure = DESCRIPTION
             return
         await self._store(response)
         if previous is None:

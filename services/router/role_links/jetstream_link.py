@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
-import msgspec
 from msgspec.structs import replace
 
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.role_link.info import JetStreamInfo, RemoteCluster, RouterInfo, info_line
+from services.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
@@ -98,7 +98,7 @@ class JetStreamLink:
         self._engine.send_to_peer(cid, info_line(self._info))
 
     def on_info(self, cid: int, text: bytes) -> None:
-        self._on_deferral(msgspec.json.decode(text, type=JetStreamInfo).defers_to_hub)
+        self._on_deferral(decode_json(text, JetStreamInfo).defers_to_hub)
 
     def on_close(self, cid: int) -> None:
         if cid == self._cid:

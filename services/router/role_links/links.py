@@ -20,6 +20,7 @@ from services.shared.role_link.dialer import REDIAL_S, LinkDialer
 from services.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
 from services.shared.role_link.handover import FIRST_LINK_CID, link_handover
 from services.shared.role_link.trio_dialer import dial_router
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -140,6 +141,8 @@ class RoleLinks:
             self._log.info(f"{self.log_prefix(self._adopt(link.detach(), role))} - Connected")
         except OSError as error:
             self._log.error(f"Refused a role link: {error}")
+        except Exception as error:
+            report_internal_error(self._log, "a role link handshake", error)
         finally:
             self._handshakes -= 1
             link.close()

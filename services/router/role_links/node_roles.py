@@ -92,7 +92,11 @@ class NodeRoles:
                 self._jetstream.join_nats_server()
             self._forward_api()
         if self._jetstream is not None and (cluster := self._cluster) is not None:
-            self._jetstream.update_routes(cluster.mesh, configured=self._routes, reached=cluster.dialer.server_ids)
+            # A list of URLs tells the size of the cluster. A single name tells it by its addresses.
+            further = cluster.dialer.unreached.get(self._routes[0], []) if len(self._routes) == 1 else []
+            self._jetstream.update_routes(
+                cluster.mesh, configured=(*self._routes, *further), reached=cluster.dialer.server_ids
+            )
 
     def _forward_api(self) -> None:
         if self._joins_nats_server and (self._jetstream is None or self._defers_to_hub):
@@ -105,7 +109,8 @@ class NodeRoles:
         if self._cluster is None:
             return []
         connected, reached = {"", *self._cluster.mesh.servers}, self._cluster.dialer.server_ids
-        return [url.rpartition("@")[2].rpartition("//")[2] for url in self._routes if reached.get(url) not in connected]
+        urls = [url.rpartition("@")[2].rpartition("//")[2] for url in self._routes if reached.get(url) not in connected]
+        return [*urls, *(address for further in self._cluster.dialer.unreached.values() for address in further)]
 
     def watch_hubs(self, domain: SharedDomain, outages: RemoteOutages) -> None:
         """Let the JetStream role decide whether API requests go to a hub that shares its domain, and report outages."""

@@ -35,6 +35,8 @@ from services.shared.system.events import (
 )
 from services.shared.system.heartbeat import AccountHeartbeats, Heartbeat
 from services.shared.system.known_servers import KnownServers, parse_sender
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.json_text import encode_json
 
@@ -112,8 +114,10 @@ class SystemEvents:
         numbers: AccountNumbers,
         source: EventSource,
         now_ns: int,
+        log: Logger,
     ) -> None:
         self._system_client = system_client
+        self._boundary = Boundary(log, "a system event")
         self._engine = engine
         self._numbers = numbers
         self._source = source
@@ -185,16 +189,17 @@ class SystemEvents:
         subscribed = self._batch_interest(self._interest, batch, refresh=not from_engine)
         counts = self._counts(batch, subscribed)
         for item in batch:
-            match item:
-                case _Connected():
-                    self._publish_conns(item.account, counts, subscribed, now_ns=now_ns)
-                    self._handle_connect(item, subscribed, batch, wall_ns=wall_ns)
-                case _CountChanged():
-                    self._publish_conns(item.account, counts, subscribed, now_ns=now_ns)
-                case _Disconnected():
-                    if item.is_counted:
+            with self._boundary:
+                match item:
+                    case _Connected():
                         self._publish_conns(item.account, counts, subscribed, now_ns=now_ns)
-                    self._handle_disconnect(item, subscribed)
+                        self._handle_connect(item, subscribed, batch, wall_ns=wall_ns)
+                    case _CountChanged():
+                        self._publish_conns(item.account, counts, subscribed, now_ns=now_ns)
+                    case _Disconnected():
+                        if item.is_counted:
+                            self._publish_conns(item.account, counts, subscribed, now_ns=now_ns)
+                        self._handle_disconnect(item, subscribed)
 
     def tick(self, *, now_ns: int) -> int:
         """Publish the periodic events that are due and return the next deadline."""
@@ -211,9 +216,10 @@ class SystemEvents:
         if self._account is None or not self._with_interest([self._server_subjects.statsz]):
             return
         if self._heartbeat.allow_send(now_ns):
-            self._system_client.publish(
-                account=self._account, subject=self._server_subjects.statsz, body=self._source.statistics()
-            )
+            with self._boundary:
+                self._system_client.publish(
+                    account=self._account, subject=self._server_subjects.statsz, body=self._source.statistics()
+                )
 
     def publish_advisory(self, suffix: str, *, kind: str, fields: Mapping[str, object], wall_ns: int) -> None:
         """Publish an event of type `kind` on `$SYS.SERVER.<ID>.<suffix>` at once."""

@@ -22,7 +22,10 @@ from services.router.system.service_latency import STATUS_OK, Measurement, encod
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.reply_hashes import server_hash
 from services.shared.engine.events import LatencySampled, RemoteRequestAnswered, Responder
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import parse_json
 
 SUBJECT_PREFIX: Final = "$SYS.LATENCY.M2."
 WAIT_S: Final = 1.0
@@ -73,7 +76,9 @@ class LatencyReporter:
         nursery: trio.Nursery,
         server_name: str,
         new_id: Callable[[], str],
+        log: Logger,
     ) -> None:
+        self._log = log
         self._system_client = system_client
         self._peers = peers
         self._numbers = numbers
@@ -114,7 +119,7 @@ class LatencyReporter:
         if self._peers is None or not responder or not requester_hash.isalnum():
             return
         service_ns = max(event.elapsed_ns - event.responder.rtt_ns, 0)
-        half = _ResponderHalf(responder=json.decode(responder), service=service_ns, total=event.elapsed_ns)
+        half = _ResponderHalf(responder=parse_json(responder), service=service_ns, total=event.elapsed_ns)
         account, reply = self._numbers.name(event.account), event.reply.decode(errors="replace")
         body = json.encode(_RemoteLatency(account=account, req_id=reply, m2=half))
         self._peers.send(SUBJECT_PREFIX + requester_hash.decode(), body, reply="")
@@ -154,8 +159,9 @@ class LatencyReporter:
             self._publish(half)
 
     def _publish(self, half: _RequesterHalf) -> None:
-        body = encode_metric(half.measurement, metric_id=self._new_id(), now_ns=half.completed_ns)
-        self._system_client.publish(account=half.event.account, subject=half.event.results_subject, body=body)
+        with Boundary(self._log, "a service latency report"):
+            body = encode_metric(half.measurement, metric_id=self._new_id(), now_ns=half.completed_ns)
+            self._system_client.publish(account=half.event.account, subject=half.event.results_subject, body=body)
 
     def _encode_responder(self, responder: Responder) -> bytes:
         if not responder.metadata:

@@ -7,12 +7,12 @@ import math
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-import msgspec
 import trio
 
 from services.router.system.client import SystemClient
 from services.shared.engine.events import Delivery
 from services.shared.telemetry.log import Logger
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FIRST_TAG: Final = 1 << 14
 
@@ -88,7 +88,7 @@ class PeerRequests:
     def decode(self, payload: bytes, message_type: type[T]) -> T | None:
         """Decode another server's message, or return None if it is malformed. Any system user can send one."""
         try:
-            return msgspec.json.decode(payload, type=message_type)
-        except (ValueError, RecursionError) as error:
+            return decode_json(payload, message_type)
+        except InvalidJsonError as error:
             self._log.debug(f"Ignoring a malformed system message: {error}")
             return None

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from services.shared.profiling.profiler import ProfileBusyError, Profiler
 from services.shared.system.requests import Requester
+from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 
 
@@ -47,9 +48,8 @@ class ProfileRequests:
             self._respond(requester, {"profile": None, "error": str(error)})
             return
         except Exception as error:
-            # A monitoring request must never crash the router.
-            self._log.error(f"Failed to collect {spec.name} profile: {type(error).__name__}: {error}")
-            self._respond(requester, {"profile": None, "error": "internal error, see the server log"})
+            report_internal_error(self._log, "a profile request", error)
+            self._respond(requester, {"profile": None, "error": DESCRIPTION})
             return
         self._respond(requester, {"profile": b64encode(profile).decode(), "error": ""})
 

@@ -15,6 +15,7 @@ from services.router.system.report_relay import ReportRelay
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.events import Delivery
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ ACCOUNT_ENDPOINTS: Final = ("SUBSZ", "CONNZ", "LEAFZ", "JSZ", "INFO", "STATZ", "
 NO_SYSTEM_ACCOUNT: Final = ""
 """The internal account used by role links when no system account is configured. Clients cannot bind to it."""
 STATSZ: Final = "STATSZ"
-INTERNAL_ERROR_RESPONSE: Final = b'{"error":{"code":503,"description":"internal error, see the server log"}}'
+INTERNAL_ERROR_RESPONSE: Final = b'{"error":{"code":503,"description":"%s"}}' % DESCRIPTION.encode()
 
 DIRECT_ENDPOINTS: Final = ("RELOAD", "KICK", "LDM", "SERVERZ", "NODEZ", "WHYPERMISSION", "WHYDELIVERY")
 """Endpoints addressed by server ID only, with no PING form. SERVERZ lists the other known servers."""
@@ -142,15 +143,27 @@ class SystemRequests:
 
     def handle(self, event: Delivery) -> None:
         """Handle a request delivered by the engine."""
-        request = self._parse_request(event)
-        if request.requester.reply:
-            if self._accept(request):
-                self._reply(request, self.build_response(request.endpoint, request.body, request.requester))
-        elif request.endpoint == STATSZ:
-            self.on_statsz_ping()
+        with self._boundary(event):
+            request = self._parse_request(event)
+            if request.requester.reply:
+                if self._accept(request):
+                    self._reply(request, self.build_response(request.endpoint, request.body, request.requester))
+            elif request.endpoint == STATSZ:
+                self.on_statsz_ping()
+
+    def _boundary(self, event: Delivery) -> Boundary:
+        def respond() -> None:
+            if event.reply:
+                self._system_client.publish(account=event.account, subject=event.reply, body=INTERNAL_ERROR_RESPONSE)
+
+        return Boundary(self._log, "a system request", on_failure=respond)
 
     async def handle_with_siblings(self, event: Delivery, siblings: Siblings) -> None:
         """Handle a request on a node with several routers, including all of their clients in the response."""
+        with self._boundary(event):
+            await self._handle_with_siblings(event, siblings)
+
+    async def _handle_with_siblings(self, event: Delivery, siblings: Siblings) -> None:
         from services.router.monitoring.merge import MERGED_ENDPOINTS, MergedRequest
         from services.router.monitoring.siblings import Query
 
@@ -184,8 +197,7 @@ class SystemRequests:
         try:
             return self._load().handle(endpoint, body, requester=requester) or b""
         except Exception as error:
-            # A monitoring request must never crash the router.
-            self._log.error(f"Failed to handle {endpoint} request: {type(error).__name__}: {error}")
+            report_internal_error(self._log, "a system request", error)
             return INTERNAL_ERROR_RESPONSE
 
     def _reply(self, request: _Request, response: bytes) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import random
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -20,6 +19,8 @@ from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
+from services.router.system.internal_errors import INTERNAL_ERRORS_TAG, InternalErrorCounts
+from services.router.system.jetstream_stats import parse_jetstream_stats
 from services.router.system.limits.service import AccountLimits, Surroundings
 from services.router.system.limits.tracker import Links, PeerLinks
 from services.router.system.peer_requests import PeerRequests
@@ -35,6 +36,7 @@ from services.shared.process.control import ReloadOutcome
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
 from services.shared.system.server_info import server_info
+from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import encode_json
 
@@ -108,6 +110,7 @@ class SystemService:
         self._active_options = plan.options, plan.started_ns
         self._topology = topology
         self.ring = ClosedRing(plan.options.max_closed_clients)
+        self._internal_errors = InternalErrorCounts(plan)
         self._jetstream_stats = b"{}"
         self._has_jetstream = (
             plan.options.jetstream is not None and connect_handler.config.directory.system_account is not None
@@ -128,7 +131,7 @@ class SystemService:
             new_id=unique_id,
         )
         self.events = SystemEvents(
-            system_client, engine=engine, numbers=numbers, source=source, now_ns=time.monotonic_ns()
+            system_client, engine=engine, numbers=numbers, source=source, now_ns=time.monotonic_ns(), log=log
         )
         self.requests.on_statsz_ping = lambda: self.events.publish_statsz(now_ns=time.monotonic_ns())
 
@@ -144,6 +147,7 @@ class SystemService:
         if name is None:
             self._engine.install_account(number)
         self._start_peer_requests(number, nursery)
+        self._internal_errors.start(self._system_client, number, self._log)
         if is_first:
             self.requests.listen(number)
         if name is not None:
@@ -163,7 +167,7 @@ class SystemService:
 
     def _start_peer_requests(self, account: int, nursery: trio.Nursery) -> None:
         core, topology, server_id = self._core, self._topology, self._plan.identity.server_id
-        self._peers = peers = PeerRequests(
+        self.peers = peers = PeerRequests(
             self._system_client, account=account, server_id=server_id, inbox=f"$SYS._INBOX.{unique_id()}", log=core.log
         )
         surroundings = Surroundings(
@@ -267,11 +271,12 @@ class SystemService:
             config = self._connect_handler.config
             self._latency_reporter = LatencyReporter(
                 self._system_client,
-                None if config.directory.system_account is None else self._peers,
+                None if config.directory.system_account is None else self.peers,
                 numbers=self._numbers,
                 nursery=self._nursery,
                 server_name=config.server_name,
                 new_id=unique_id,
+                log=self._log,
             )
         return self._latency_reporter
 
@@ -294,7 +299,8 @@ class SystemService:
     async def _expire_traces(self, tracer: Tracer) -> None:
         while tracer.is_waiting:
             await trio.sleep(1)
-            tracer.expire(now_ns=time.time_ns())
+            with Boundary(self._log, "a message trace"):
+                tracer.expire(now_ns=time.time_ns())
         self._is_expiring_traces = False
 
     def attach_siblings(self, siblings: Siblings) -> None:
@@ -359,10 +365,12 @@ class SystemService:
 
     def on_message(self, event: Delivery) -> None:
         """Handle a message delivered to one of the server's internal subscriptions."""
-        if self._peers.on_message(event):
+        if self.peers.on_message(event):
             return
         if event.tag == _JETSTREAM_STATS_TAG:
             self._jetstream_stats = event.payload
+        elif event.tag == INTERNAL_ERRORS_TAG:
+            self._internal_errors.on_message(event)
         elif event.tag == RELAY_TAG:
             self.requests.relay.on_response(event)
         elif is_event(event.tag):
@@ -457,7 +465,8 @@ class SystemService:
             unreachable_routes=self._topology.unreachable_routes,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
-            jetstream_stats=lambda: json.loads(self._jetstream_stats),
+            internal_errors=self._internal_errors.by_role,
+            jetstream_stats=lambda: parse_jetstream_stats(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
         )
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final
 
 from msgspec import Struct
 
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.times import rfc3339
+from services.shared.wire.untrusted_json import parse_json
 
 METRIC: Final = "io.nats.server.metric.v1.service_latency"
 _DESCRIPTIONS: Final = {
@@ -46,9 +46,9 @@ def encode_metric(measurement: Measurement, *, metric_id: str, now_ns: int) -> b
     }
     if measurement.status in _DESCRIPTIONS:
         document["description"] = _DESCRIPTIONS[measurement.status]
-    document["requestor"] = json.loads(measurement.requestor)
+    document["requestor"] = parse_json(measurement.requestor)
     if measurement.responder:
-        document["responder"] = json.loads(measurement.responder)
+        document["responder"] = parse_json(measurement.responder)
     if measurement.header:
         document["header"] = _header_values(measurement.header)
     document["start"] = rfc3339(now_ns - measurement.elapsed_ns - measurement.requestor_rtt_ns)

@@ -15,6 +15,7 @@ from services.router.system.peer_requests import PeerRequests
 from services.shared.engine.events import Delivery
 from services.shared.subjects.tokens import covers, is_valid_literal_subject, is_valid_subject
 from services.shared.system.encoding import header_value
+from services.shared.telemetry.boundary import Boundary
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
@@ -90,7 +91,8 @@ class SubscriberCounts:
 
     def _start(self, answer: Callable[[Delivery], Awaitable[None]], event: Delivery) -> None:
         async def run() -> None:
-            await answer(event)
+            with Boundary(self._core.log, "a subscriber count request"):
+                await answer(event)
             self._in_flight -= 1
 
         if self._in_flight >= IN_FLIGHT_MAX:

@@ -81,7 +81,6 @@ class Egress(_Step, frozen=True, kw_only=True, tag="eg"):
 
 
 Step: TypeAlias = Ingress | SubjectMapping | StreamExport | ServiceImport | JetStream | Egress
-decode_steps: Final = msgspec.json.Decoder(list[Step]).decode
 
 
 def incomplete(reason: str) -> Step:

@@ -10,10 +10,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.system.client import SystemClient
-from services.router.system.trace_event import Step, decode_steps, encode_trace_event, incomplete, local_steps
+from services.router.system.trace_event import Step, encode_trace_event, incomplete, local_steps
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.events import MessageTraced, TraceIngress, TraceReported, TracingRole
 from services.shared.wire.times import rfc3339
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 GZIP_HEADER: Final = b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n"
 PENDING_MAX: Final = 4096
@@ -104,6 +105,6 @@ class Tracer:
 
 def _read_report(steps: bytes) -> list[Step]:
     try:
-        return decode_steps(steps)
-    except msgspec.DecodeError as error:
+        return decode_json(steps, list[Step])
+    except InvalidJsonError as error:
         return [incomplete(f"Trace incomplete because of an unreadable report: {error}")]

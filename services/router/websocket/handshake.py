@@ -14,12 +14,15 @@ DEFAULT_TIMEOUT_S: Final = 10.0
 """Used when `handshake_timeout` is not set, so that idle connections cannot stay open indefinitely."""
 
 
-async def upgrade(stream: ByteStream, rules: UpgradeRules) -> UpgradeAccepted | str:
-    """Run the upgrade and return its result or an error message. Raise OSError if the connection fails."""
+async def upgrade(stream: ByteStream, rules: UpgradeRules, *, received: bytes = b"") -> UpgradeAccepted | str:
+    """Run the upgrade and return its result or an error message. Raise OSError if the connection fails.
+
+    `received` is input that has been read already.
+    """
     machine = UpgradeMachine(rules)
     with trio.move_on_after(rules.options.handshake_timeout_ns / 1e9 or DEFAULT_TIMEOUT_S):
         while True:
-            data = await stream.recv(READ_BYTES)
+            data, received = received or await stream.recv(READ_BYTES), b""
             if not data:
                 return "closed before the upgrade"
             match machine.receive(data):

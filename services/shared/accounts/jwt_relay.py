@@ -19,6 +19,7 @@ from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.process.control import ApplyJwts, ControlChannel, ReloadOutcome
 from services.shared.process.role_plan import RolePlan
 from services.shared.wire import internal_subjects as subjects
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 _UPDATE_TAG: Final = 1 << 13
 _UP_TAG: Final = _UPDATE_TAG + 1
@@ -62,7 +63,7 @@ class AccountRelay:
         elif tag == _DONE_TAG:
             self.on_lookup_done(body.decode(errors="replace"))
         elif tag == _UPDATE_TAG and reply:
-            self._update(msgspec.json.decode(body, type=dict[str, str]), reply)
+            self._update(body, reply)
         return _UPDATE_TAG <= int(tag) <= _DONE_TAG
 
     def on_reload_result(self, outcome: ReloadOutcome) -> None:
@@ -70,7 +71,12 @@ class AccountRelay:
         if reply := self._replies.pop(outcome.request_id, b""):
             self._publish(reply, outcome.error.encode())
 
-    def _update(self, tokens: dict[str, str], reply: bytes) -> None:
+    def _update(self, body: bytes, reply: bytes) -> None:
+        try:
+            tokens = decode_json(body, dict[str, str])
+        except InvalidJsonError as error:
+            self._publish(reply, f"malformed account update: {error}".encode())
+            return
         request_id = next(self._request_ids)
         self._replies[request_id] = reply
         self._channel.send(ApplyJwts(request_id=request_id, tokens=tokens))

@@ -13,6 +13,10 @@ class ParseError(ConfigError):
     """A syntax error, undefined variable or failed include. Parsing stops at the first one."""
 
 
+class NullSecretError(ParseError):
+    """A JSON file has null as a password or token. nats-server would admit clients that send the text `null`."""
+
+
 class FileError(ConfigError):
     """The configuration file itself could not be read."""
 

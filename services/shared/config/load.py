@@ -6,7 +6,8 @@ afterwards with `validation`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -16,18 +17,23 @@ from services.shared.config.defaults import with_defaults
 from services.shared.config.errors import FileError, InvalidOptionsError, ValidationError
 from services.shared.config.flags.overrides import FlagOverrides, apply_flags, flags_for_reload
 from services.shared.config.options.node import Options
-from services.shared.config.syntax.includes import ReadFile, read_text
+from services.shared.config.syntax.includes import ReadFile
 
 if TYPE_CHECKING:
+    from services.shared.config.fallbacks import Reading
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
     from services.shared.config.options.tls import TlsOptions
 
+CheckOptions = Callable[[Options], None]
+"""Raises ConfigError if a node would not start with the options."""
+
 
 class LoadedConfig(Struct, frozen=True, kw_only=True):
-    """Loaded options and the warnings to print."""
+    """Loaded options, the warnings that nats-server also prints, and the fallbacks that were needed."""
 
     options: Options
     warnings: tuple[str, ...] = ()
+    fallbacks: frozenset[str] = frozenset()
 
 
 def no_stored_jwts(directory: str) -> StoredJwts:
@@ -37,25 +43,47 @@ def no_stored_jwts(directory: str) -> StoredJwts:
     return StoredJwts()
 
 
+def _validate(options: Options) -> None:
+    from services.shared.config.validation import validate_options
+
+    validate_options(options)
+
+
 def load_options(
     *,
     flags: FlagOverrides,
     environ: Mapping[str, str],
     read_file: ReadFile,
     read_stored_jwts: ReadStoredJwts = no_stored_jwts,
+    check: CheckOptions = _validate,
+    allowed_fallbacks: frozenset[str] | None = None,
 ) -> LoadedConfig:
     """Load the startup options. Flags override the file, which overrides the defaults.
 
-    `read_stored_jwts` reads the resolver directory. Raise FileError, ParseError, InvalidOptionsError (with at least one
-    error) or ValidationError (TLS flags).
+    `read_stored_jwts` reads the resolver directory. `check` and `allowed_fallbacks` matter only if the file can be read in
+    several ways (see `fallbacks`). Raise FileError, ParseError, InvalidOptionsError (with at least one error) or
+    ValidationError (TLS flags).
     """
-    loaded = LoadedConfig(options=Options())
-    if flags.config_file:
-        loaded = _load_file(flags.config_file, environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts)
-    options = apply_flags(loaded.options, flags)
-    if options.tls_from_flags and options.tls is not None:
-        options = replace(options, tls=_check_flag_files(options.tls, read_file))
-    return replace(loaded, options=with_defaults(options))
+    if not flags.config_file:
+        return LoadedConfig(options=_with_flags(Options(), flags, read_file))
+    # Imported lazily to speed up startup without a config file.
+    from services.shared.config.fallbacks import CLIENT_TOKEN, ParsedFile
+
+    load = partial(
+        ParsedFile(flags.config_file, environ=environ, read_file=read_file).load,
+        lambda reading: _build(reading, flags=flags, read_file=read_file, read_stored_jwts=read_stored_jwts),
+        check=lambda loaded: check(loaded.options),
+    )
+    loaded: LoadedConfig = load(allowed=allowed_fallbacks)
+    if CLIENT_TOKEN in loaded.fallbacks and not _demands_credentials(loaded.options):
+        loaded = load(allowed=loaded.fallbacks - {CLIENT_TOKEN})  # Its error must stop the node, or the port is open.
+    return loaded
+
+
+def _demands_credentials(options: Options) -> bool:
+    authorization = options.authorization
+    has_users = bool(authorization.token or authorization.user or authorization.users)
+    return (has_users or options.operators.enabled) and not options.no_auth_user
 
 
 def reload_options(
@@ -64,43 +92,53 @@ def reload_options(
     environ: Mapping[str, str],
     read_file: ReadFile,
     read_stored_jwts: ReadStoredJwts = no_stored_jwts,
+    check: CheckOptions = _validate,
+    allowed_fallbacks: frozenset[str] = frozenset(),
 ) -> LoadedConfig:
     """Reread the config file and apply the flags that survive a reload.
 
+    Allow only the fallbacks that the node already uses, so that a mistake in an edit is rejected and removes no setting.
     Raise the same errors as `load_options`, or FileError if the node was started without a config file.
     """
     if not flags.config_file:
         raise FileError("can only reload config when a file is provided using -c or --config")
     return load_options(
-        flags=flags_for_reload(flags), environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts
+        flags=flags_for_reload(flags),
+        environ=environ,
+        read_file=read_file,
+        read_stored_jwts=read_stored_jwts,
+        check=check,
+        allowed_fallbacks=allowed_fallbacks,
     )
 
 
-def _load_file(
-    path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_stored_jwts: ReadStoredJwts
+def _build(
+    reading: Reading, *, flags: FlagOverrides, read_file: ReadFile, read_stored_jwts: ReadStoredJwts
 ) -> LoadedConfig:
-    options, diagnostics = _read(path, environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts)
-    if diagnostics is None:
-        return LoadedConfig(options=options)
-    if diagnostics.errors:
-        raise diagnostics
-    return LoadedConfig(options=options, warnings=diagnostics.warnings)
-
-
-def _read(
-    path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_stored_jwts: ReadStoredJwts
-) -> tuple[Options, InvalidOptionsError | None]:
-    # Imported lazily to speed up startup without a config file.
     from services.shared.config.schema.top_level import build_options
-    from services.shared.config.syntax.digest import config_digest
-    from services.shared.config.syntax.parser import parse
 
-    config = parse(read_text(path, read_file), file=path, environ=environ, read_file=read_file)
-    base = Options(config_file=path, config_digest=config_digest(config))
+    base = Options(config_file=flags.config_file, config_digest=reading.digest, file_warnings=reading.warnings)
     options, diagnostics = build_options(
-        config, file=path, read_file=read_file, base=base, read_stored_jwts=read_stored_jwts
+        reading.config, file=flags.config_file, read_file=read_file, base=base, read_stored_jwts=read_stored_jwts
     )
-    return options, diagnostics.to_error()
+    found = diagnostics.to_error()
+    if found is not None and found.errors:
+        raise InvalidOptionsError(warnings=(*reading.syntax_warnings, *found.warnings), errors=found.errors)
+    if flags.token and options.fleet.client_token not in ("", flags.token):
+        warning = f"{flags.config_file}: fleet client_token replaces the token of the --auth flag"
+        options = replace(options, file_warnings=(*options.file_warnings, warning))
+    return LoadedConfig(
+        options=_with_flags(options, flags, read_file),
+        warnings=() if found is None else found.warnings,
+        fallbacks=reading.fallbacks,
+    )
+
+
+def _with_flags(options: Options, flags: FlagOverrides, read_file: ReadFile) -> Options:
+    options = apply_flags(options, flags)
+    if options.tls_from_flags and options.tls is not None:
+        options = replace(options, tls=_check_flag_files(options.tls, read_file))
+    return with_defaults(options)
 
 
 def _check_flag_files(tls: TlsOptions, read_file: ReadFile) -> TlsOptions:

@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from services.shared.config.errors import ParseError
+from services.shared.wire.integers import parse_int64
 from services.shared.wire.quote import quote
 
 INT32_MAX: Final = 2**31 - 1
@@ -46,11 +47,9 @@ def parse_integer(text: str) -> int:
     digits, suffix = text[:end], text[end:].lower()
     if not digits.isascii():
         raise ParseError(f"expected integer, but got '{text}'")
-    # An int64 has at most 19 digits. Check the length first to avoid converting huge inputs.
-    significant = digits.lstrip("-").lstrip("0")
-    if len(significant) > 19 or not INT64_MIN <= int(digits) <= INT64_MAX:
+    if (number := parse_int64(digits)) is None:
         raise ParseError(f"integer '{text}' is out of the range")
-    value = int(digits) * _multiplier(suffix, text)
+    value = number * _multiplier(suffix, text)
     if not INT64_MIN <= value <= INT64_MAX:
         raise ParseError(f"integer '{text}' is out of the range")
     return value
@@ -92,7 +91,7 @@ def parse_duration_ns(text: str) -> int:
             raise DurationError(f"time: unknown unit {quote(unit)} in duration {quote(text)}")
         if len(whole.lstrip("0")) > 19:
             raise DurationError(f"time: invalid duration {quote(text)}")
-        total += int(whole or "0") * scale + _fraction_ns(fraction, scale)
+        total += int(whole.lstrip("0") or "0") * scale + _fraction_ns(fraction, scale)
         if total > INT64_MAX + negative:
             raise DurationError(f"time: invalid duration {quote(text)}")
         at = match.end() if match is not None else len(rest)
@@ -102,6 +101,11 @@ def parse_duration_ns(text: str) -> int:
 def _fraction_ns(fraction: str | None, scale: int) -> int:
     digits = fraction[1:19] if fraction else ""
     return int(digits) * scale // 10 ** len(digits) if digits else 0
+
+
+def seconds_to_ns(seconds: float) -> int:
+    """Convert a number of seconds. One beyond the range of a duration, 292 years, becomes the nearest duration."""
+    return round(max(INT64_MIN, min(seconds * SECOND, INT64_MAX)))
 
 
 def format_float(value: float) -> str:

@@ -6,6 +6,7 @@ They inspect only the options, not ports or directories.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -15,11 +16,13 @@ from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls.host_port import split_host_port
 from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
+from services.shared.config.value_validation import check_values
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
+    from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
@@ -37,6 +40,7 @@ _GLOBAL_ACCOUNT: Final = "$G"
 def validate_options(options: Options) -> None:
     """Raise ValidationError for the first conflict."""
     _check_limits(options)
+    check_values(options)
     if options.fleet.client_token and (
         options.authorization.defined or options.operators.enabled or options.no_auth_user
     ):
@@ -64,8 +68,9 @@ def validate_options(options: Options) -> None:
     _check_advertised("Error setting server INFO with ClientAdvertise value of %s, err=", options.client_advertise)
     _check_monitoring(options)
     _check_proxies(options)
+    declared = {account.name: account for account in options.accounts}
     for account, domain in options.default_js_domain.items():
-        _check_default_domain(options, account=account, domain=domain)
+        _check_default_domain(options, declared.get(account), account=account, domain=domain)
     if _NOT_IN_DOMAINS.search(options.js_domain.name):
         raise ValidationError("invalid domain name: may not contain ., * or >")
     if (hint := options.js_domain.extension_hint) not in ("", "will_extend", "no_extend"):
@@ -74,9 +79,8 @@ def validate_options(options: Options) -> None:
         _check_jetstream(options)
 
 
-def _check_default_domain(options: Options, *, account: str, domain: str) -> None:
+def _check_default_domain(options: Options, declared: AccountOptions | None, *, account: str, domain: str) -> None:
     name = quote(account)
-    declared = next((candidate for candidate in options.accounts if candidate.name == account), None)
     if options.operators.enabled:
         if not is_public(account, KeyKind.ACCOUNT):
             raise ValidationError(
@@ -241,8 +245,8 @@ def _check_pinned_accounts(cluster: ClusterOptions, system_account: str) -> None
     pinned = cluster.accounts
     if system_account and system_account not in pinned:
         pinned = (*pinned, system_account)
-    for name in pinned:
-        if pinned.count(name) > 1:
+    for name, count in Counter(pinned).items():
+        if count > 1:
             formatted = " ".join(map(quote, pinned))
             raise ValidationError(f"found duplicate account name {quote(name)} in pinned accounts list [{formatted}]")
 

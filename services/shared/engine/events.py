@@ -207,6 +207,13 @@ class AutoUnsubscribed(_Tagged, frozen=True):
     limit: int
 
 
+class UnknownAccountUsed(_Tagged, frozen=True):
+    """Another server uses an account that is not registered. The gateway `paused_cid` waits for `resume_peer`."""
+
+    name: bytes
+    paused_cid: int | None
+
+
 class Requestor(NamedTuple):
     """The client that sent a sampled service request. `info` is JSON."""
 
@@ -327,6 +334,7 @@ Event: TypeAlias = (
     | TraceReported
     | PermissionViolation
     | AutoUnsubscribed
+    | UnknownAccountUsed
     | LatencySampled
     | RemoteRequestAnswered
     | InterestChanged

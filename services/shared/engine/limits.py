@@ -8,6 +8,7 @@ from services.shared.config.options.node import Options
 from services.shared.engine.handover import TimeoutOverrides
 from services.shared.wire.times import format_go_duration
 
+_PINGS_MAX: Final = (1 << 32) - 1
 UNLIMITED_PAYLOAD: Final = (1 << 64) - 1
 UNLIMITED_SUBSCRIPTIONS: Final = (1 << 32) - 1
 DEFAULT_ENGINE_THREADS_MAX: Final = 2
@@ -27,7 +28,7 @@ def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
         "write_deadline_ns": options.write_deadline_ns,
         "write_deadline": format_go_duration(options.write_deadline_ns),
         "write_retry": options.write_timeout == "retry",
-        "ping_max": options.ping_max,
+        "ping_max": min(options.ping_max, _PINGS_MAX),
         "sub_tokens_max": options.max_sub_tokens,
         "trace": options.log.trace,
         "trace_headers": options.log.trace_headers,
@@ -40,13 +41,14 @@ def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
         "routes": options.fleet.routers > 1
         or any(block is not None and block.port != 0 for block in (options.cluster, options.gateway)),
         "gateways": options.gateway is not None and options.gateway.port != 0,
+        "resolves_accounts": options.operators.has_dynamic_resolver,
     }
 
 
 def peer_timeouts(*, write_deadline_ns: int, write_timeout: str, ping_max: int = 0) -> TimeoutOverrides:
     """Return the ping and write overrides for server connections. 0 and `default` inherit the global settings."""
     return TimeoutOverrides(
-        ping_max=ping_max if ping_max > 0 else None,
+        ping_max=min(ping_max, _PINGS_MAX) if ping_max > 0 else None,
         write_deadline=(write_deadline_ns, format_go_duration(write_deadline_ns)) if write_deadline_ns > 0 else None,
         write_retry=None if write_timeout == "default" else write_timeout == "retry",
     )

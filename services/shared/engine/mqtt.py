@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated, TypeAlias
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from services.shared.engine import _native
 from services.shared.engine.forwarding import ForwardingEngine
+
+Uint32: TypeAlias = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 
 
 class MqttSettings(Struct, frozen=True, kw_only=True):
@@ -28,11 +31,11 @@ class Subscription(Struct, frozen=True, kw_only=True):
     """
 
     filter: str
-    options: int
-    identifier: int
+    options: Annotated[int, Meta(ge=0, le=0xFF)]
+    identifier: Uint32
     subjects: tuple[str, ...]
     is_shared: bool
-    number: int
+    number: Uint32
     consumer: str
 
 

@@ -128,6 +128,13 @@ class Status(Operation, frozen=True):
     """Get the Raft state of every replica, by group, and disk statistics."""
 
 
+class SequenceRange(msgspec.Struct, frozen=True, array_like=True):
+    """Stream sequences from `first` to `last`, inclusive."""
+
+    first: int
+    last: int
+
+
 class Incident(msgspec.Struct, frozen=True):
     """A health or recovery event in a local replica. `last` and `index` are Raft indexes."""
 
@@ -136,7 +143,11 @@ class Incident(msgspec.Struct, frozen=True):
         "diverged",
         "quarantined",
         "replicas_differ",
+        "damage_found",
+        "repaired",
+        "lost",
         "unknown_format",
+        "stopped",
         "checkpoint_wanted",
         "reencrypted",
         "readable",
@@ -146,3 +157,6 @@ class Incident(msgspec.Struct, frozen=True):
     index: int = 0
     reason: str = ""
     path: str = ""
+    messages: int = 0
+    ranges: tuple[SequenceRange, ...] = ()
+    is_leader: bool = False

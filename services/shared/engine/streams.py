@@ -263,6 +263,10 @@ class StreamWorker:
         """Return the totals of an account's streams that this node leads, as JSON. They include all acknowledged changes."""
         return self._streams.led_totals(account)
 
+    def stalled_s(self) -> float:
+        """Return for how long a slow or hung disk has been delaying the worker. This does not wait for the worker."""
+        return self._streams.stalled_ns() / 1e9
+
     def park_api_requests(self, account: int, stream: str, *, for_ns: int) -> None:
         """Keep the API requests for a stream, or the meta leader's reads if it is empty, from the control plane."""
         self._engine.park_api_requests(account, stream.encode(), for_ns)

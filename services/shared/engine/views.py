@@ -199,6 +199,10 @@ class ForwardingViews(EngineViews):
         """Return each peer's DER certificate chain, leaf first."""
         return self._engine.peer_certificates(cids)
 
+    def has_hung_up(self, cid: int) -> bool:
+        """Return whether the peer has closed the connection, which the engine does not notice while input is paused."""
+        return self._engine.has_hung_up(cid)
+
     def explain_routing(self, account: int, subject: str, *, from_route: bool) -> list[RoutingOutcome]:
         """Explain how a message would be routed if a client published it now, or if it came from a route."""
         outcomes = self._engine.explain_routing(account, subject.encode(), from_route)

@@ -17,22 +17,27 @@ class CorruptFileError(Exception):
     """A file does not match its checksum."""
 
 
-def write_checksummed(path: str, text: str) -> None:
-    """Atomically replace a file with `text` and its checksum, and fsync it. May raise OSError."""
+def write_checksummed(path: str, text: str) -> bool:
+    """Atomically replace a file with `text` and its checksum, and fsync it. Return whether it existed. May raise OSError."""
     data = text.encode()
-    write_atomically(path, f"{hashlib.sha256(data).hexdigest()}\n".encode() + data)
+    return write_atomically(path, f"{hashlib.sha256(data).hexdigest()}\n".encode() + data)
 
 
-def write_atomically(path: str, data: bytes) -> None:
-    """Atomically replace a file with `data`, and fsync the file and its directory. May raise OSError."""
+def write_atomically(path: str, data: bytes) -> bool:
+    """Atomically replace a file with `data`, and fsync the file and its directory.
+
+    Return whether the file existed. May raise OSError.
+    """
     temp_path = f"{path}.new"
     fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, _MODE)
     with open(fd, "wb") as file:
         file.write(data)
         file.flush()
         os.fsync(fd)
+    existed = os.path.exists(path)
     os.replace(temp_path, path)
     fsync_directory(os.path.dirname(path))
+    return existed
 
 
 def fsync_directory(path: str) -> None:

@@ -63,13 +63,28 @@ class PeerCertificate(Struct, frozen=True, kw_only=True):
         return self.spki_sha256 in (pin.lower() for pin in pins)
 
 
+def malformed_errors() -> tuple[type[Exception], ...]:
+    """Return what `cryptography` raises for malformed input. It parses fields only when they are read."""
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+
+    return (
+        ValueError,
+        TypeError,
+        KeyError,  # an unknown value of an enumeration, such as a TLS feature
+        UnsupportedAlgorithm,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    )
+
+
 def parse_certificate(der: bytes) -> PeerCertificate:
     """Parse a DER certificate. Raise CertificateError if it is malformed."""
     # Imported lazily: these are slow to load and needed only for client certificates.
     from hashlib import sha256
 
     from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
     try:
@@ -77,13 +92,7 @@ def parse_certificate(der: bytes) -> PeerCertificate:
         subject = _attributes(certificate.subject)
         emails, dns_names, uris = _alternative_names(certificate)
         key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    except (
-        ValueError,
-        UnsupportedAlgorithm,
-        x509.InvalidVersion,
-        x509.DuplicateExtension,
-        x509.UnsupportedGeneralNameType,
-    ) as error:
+    except malformed_errors() as error:
         raise CertificateError(f"cannot read the peer certificate: {error}") from error
     mapped = _format_subject(_group_attributes(subject))
     return PeerCertificate(

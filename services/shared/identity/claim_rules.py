@@ -7,6 +7,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from services.shared.identity.jwt_validation import get_claim, get_strings
+from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
@@ -40,6 +41,8 @@ def permission_errors(block: Mapping[str, Any]) -> Iterator[str]:
                 continue
             for part in parts:
                 yield from subject_errors(part)
+            if all(map(is_valid_subject, parts)) and (error := find_entry_error(entry, queues=True)):
+                yield error
             if len(parts) == 2 and direction == "pub":
                 yield f"Permission Subject {quote(entry)} is not allowed to contain queue"
 

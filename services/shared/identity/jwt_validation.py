@@ -9,14 +9,16 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
 from services.shared.identity.claim_types import check_claim_types
+from services.shared.identity.decorated import find_decorated
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, decode_raw_url, is_public
 from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 T = TypeVar("T")
 
@@ -30,7 +32,6 @@ ANY_KIND: Final = ""
 """Accepts any claim type. Used for JWTs that carry a request."""
 
 _ALGORITHMS: Final = ("ed25519", "ed25519-nkey")
-_DECORATED: Final = re.compile(r"-{3,}[^\n]*-{3,}\r?\n([\w\-.=]+)\r?\n[^\n]*-{3,}")
 _ISSUERS: Final = {
     "operator": (KeyKind.OPERATOR,),
     "account": (KeyKind.ACCOUNT, KeyKind.OPERATOR),
@@ -58,7 +59,7 @@ _ACCOUNT_ORDER: Final = (
     "type",
     "version",
 )
-_NAME_WITH_CAPITAL: Final = re.compile(rb'[A-Z][A-Za-z_]*"\s*:|\\u')
+_NAME_WITH_CAPITAL: Final = re.compile(rb'[A-Z][a-z_]*"\s*:|\\u')
 _MAPS: Final = ("revocations", "mappings", "tiered_limits")
 """Claims whose keys are data rather than claim names."""
 _V1_FIELDS: Final = ("type", "tags", "issuer_account")
@@ -105,8 +106,7 @@ class Claims(Struct, frozen=True, kw_only=True):
 
 def extract_jwt(text: str) -> str:
     """Return the JWT in a file's content, without any BEGIN and END lines."""
-    decorated = _DECORATED.search(text)
-    return decorated.group(1) if decorated else text.strip()
+    return next(find_decorated(text), text.strip())
 
 
 def verify_jwt(token: str, kind: str) -> Claims:
@@ -211,10 +211,6 @@ def _check_header(header: Mapping[str, Any]) -> None:
         raise ClaimsError(f"unexpected {quote(algorithm)} algorithm")
 
 
-def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not a valid JSON number")
-
-
 def _lower_names(value: Any, *, parent: str = "") -> Any:
     """Lower-case the claim names whose case nats-server ignores, so that a `Deny` list is not overlooked."""
     if type(value) is list:
@@ -233,14 +229,11 @@ def _decode_segment(chunk: str) -> dict[str, Any]:
     if raw is None:
         raise ClaimsError("JWT segment is not base64url without padding")
     try:
-        value = json.loads(raw.decode(), parse_constant=_reject_constant)
-        if b"\\u" in raw:
-            # Reject unpaired surrogates, which cannot be sent as UTF-8.
-            json.dumps(value, ensure_ascii=False).encode()
-        if _NAME_WITH_CAPITAL.search(raw):
-            value = _lower_names(value)
-    except (ValueError, RecursionError):
+        value = parse_json(raw)
+    except InvalidJsonError:
         raise ClaimsError("JWT segment is not JSON") from None
+    if _NAME_WITH_CAPITAL.search(raw):
+        value = _lower_names(value)
     if type(value) is not dict:
         raise ClaimsError("JWT segment is not a JSON object")
     return value

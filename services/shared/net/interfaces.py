@@ -2,33 +2,38 @@
 
 from __future__ import annotations
 
+import array
 import fcntl
 import socket
 import struct
 from typing import Final
 
-_SIOCGIFADDR: Final = 0x8915
+_SIOCGIFCONF: Final = 0x8912
+_IFCONF: Final = struct.Struct("iP")
+"""The size and address of a buffer."""
+_IFREQ: Final = struct.Struct(f"16s4x4s{2 * struct.calcsize('P')}x")
+"""An interface's label and one of its IPv4 addresses."""
 
 
 def local_hosts() -> list[str]:
     """Return each interface's IPv4 and then IPv6 addresses, skipping unreadable ones."""
-    hosts: list[str] = []
-    ipv6 = _ipv6_hosts()
-    for _, name in socket.if_nameindex():
-        address = _ipv4_host(name)
-        hosts += [address] if address else []
-        hosts += ipv6.get(name, [])
+    ipv4, ipv6 = _ipv4_hosts(), _ipv6_hosts()
+    return [host for _, name in socket.if_nameindex() for host in (*ipv4.get(name, ()), *ipv6.get(name, ()))]
+
+
+def _ipv4_hosts() -> dict[str, list[str]]:
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            size, _ = _IFCONF.unpack(fcntl.ioctl(probe, _SIOCGIFCONF, _IFCONF.pack(0, 0)))
+            table = array.array("B", bytes(size))
+            size, _ = _IFCONF.unpack(fcntl.ioctl(probe, _SIOCGIFCONF, _IFCONF.pack(size, table.buffer_info()[0])))
+    except OSError:
+        return {}
+    hosts: dict[str, list[str]] = {}
+    for label, address in _IFREQ.iter_unpack(table[:size]):
+        name = label.partition(b"\0")[0].partition(b":")[0].decode(errors="surrogateescape")
+        hosts.setdefault(name, []).append(socket.inet_ntoa(address))
     return hosts
-
-
-def _ipv4_host(interface: str) -> str:
-    request = struct.pack("256s", interface.encode()[:15])
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            response = fcntl.ioctl(probe.fileno(), _SIOCGIFADDR, request)
-        except OSError:
-            return ""  # an interface without an IPv4 address
-    return socket.inet_ntoa(response[20:24])
 
 
 def _ipv6_hosts() -> dict[str, list[str]]:

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from services.shared.engine.layers import Layers, S2Error, S2Session, WebsocketError, WebsocketSession
+from services.shared.net.round_trips import allowance_s
 from services.shared.net.tls import ByteStream, SecureStream, TlsError, TlsSession, send_all, tls_handshake
 
 READ_BYTES: Final = 64 << 10
@@ -24,11 +25,12 @@ class LayerError(ConnectionError):
 class LayeredStream:
     """A layered connection. The caller owns the socket. A `tls` session passed in must have completed its handshake."""
 
-    __slots__ = ("_framing", "_opened", "_s2", "_secure", "_socket", "_tls")
+    __slots__ = ("_first_input_s", "_framing", "_opened", "_s2", "_secure", "_socket", "_tls")
 
     def __init__(self, socket: trio.socket.SocketType, *, tls: TlsSession | None = None) -> None:
         self._socket = socket
         self._opened = trio.current_time()
+        self._first_input_s = 0.0
         self._tls = tls
         self._secure = None if tls is None else SecureStream(socket, tls)
         self._framing: WebsocketSession | None = None
@@ -48,6 +50,10 @@ class LayeredStream:
     def transport(self) -> ByteStream:
         """The TLS stream or raw socket, used for the HTTP upgrade."""
         return self._secure or self._socket
+
+    def step_deadline(self, timeout_s: float) -> float:
+        """Return the deadline of a handshake step that starts now. It is later on a link with a long round trip."""
+        return trio.current_time() + timeout_s + allowance_s(self._socket, observed_s=self._first_input_s)
 
     async def start_tls(self, session: TlsSession, received: bytes = b"") -> None:
         """Run the TLS handshake; `received` is input already read. Raise TlsHandshakeError on failure."""
@@ -124,6 +130,7 @@ class LayeredStream:
             if self._s2 is not None and self._s2.has_more:
                 return self._decompress(b"")
             received = await self._recv_transport()
+            self._first_input_s = self._first_input_s or trio.current_time() - self._opened
             if self._s2 is None or not received:
                 return received
             if plain := self._decompress(received):

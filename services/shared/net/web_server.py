@@ -14,7 +14,8 @@ from contextlib import contextmanager
 from typing import Final
 
 import uvicorn
-from starlette.types import ASGIApp
+from starlette.requests import ClientDisconnect
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from services.shared.net.http_connection import HttpConnection
 
@@ -35,10 +36,19 @@ _TLS_HANDSHAKE_BYTE: Final = b"\x16"
 """The first byte of every TLS connection."""
 
 
-def build_uvicorn_config(app: ASGIApp) -> uvicorn.Config:
-    """Return the settings for serving `app`, with limits on connections and idle time."""
+def build_uvicorn_config(app: ASGIApp, *, on_internal_error: Callable[[Exception], None]) -> uvicorn.Config:
+    """Return the settings for serving a Starlette application, with limits on connections and idle time."""
+
+    async def serve_request(scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            await app(scope, receive, send)
+        except ClientDisconnect:
+            pass  # The client left before it had sent the whole request.
+        except Exception as error:  # Starlette has already responded with status 500.
+            on_internal_error(error)
+
     config = uvicorn.Config(
-        app,
+        serve_request,
         http=HttpConnection,
         ws="none",
         loop="asyncio",

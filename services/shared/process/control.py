@@ -10,6 +10,8 @@ from __future__ import annotations
 import copyreg
 import os
 import pickle
+import select
+import time
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 LOG_PENDING_BYTES_MAX: Final = 1024 * 1024
+FINISH_TIMEOUT_S: Final = 1.0
+"""How long an exiting role waits for the supervisor to take its last records."""
 READ_BYTES: Final = 256 * 1024
 """More than a Unix socket buffers by default, so that a busy role takes all that waits each time it gets to read."""
 LENGTH_BYTES: Final = 4
@@ -115,7 +119,7 @@ class ApplyJwts(Struct, frozen=True, kw_only=True):
 
 
 class LookupAccount(Struct, frozen=True, kw_only=True):
-    """Router to resolver, via the supervisor: a connection is waiting for an account that is not loaded."""
+    """Router or jetstream_node to resolver, via the supervisor: an account that is not loaded is needed."""
 
     account: str
 
@@ -181,7 +185,7 @@ class ControlChannel:
     `on_pending` is called when data is left unsent. The owner should then wait for writability and call `flush`.
     """
 
-    __slots__ = ("_dropped", "_in", "_out", "fd", "on_pending")
+    __slots__ = ("_dropped", "_finish_deadline", "_in", "_out", "fd", "on_pending")
 
     def __init__(self, fd: int) -> None:
         os.set_blocking(fd, False)
@@ -190,6 +194,7 @@ class ControlChannel:
         self._in = bytearray()
         self._out = bytearray()
         self._dropped = 0
+        self._finish_deadline = 0.0
 
     @property
     def has_pending(self) -> bool:
@@ -223,6 +228,8 @@ class ControlChannel:
             try:
                 sent = os.write(self.fd, self._out)
             except BlockingIOError:
+                if self._wait_writable():
+                    continue
                 if self.on_pending is not None:
                     self.on_pending()
                 return
@@ -230,6 +237,18 @@ class ControlChannel:
                 self._out.clear()
                 return
             del self._out[:sent]
+
+    def finish(self) -> None:
+        """Make sends wait from now on, within one deadline. The process is exiting, and unsent records would be lost."""
+        self._finish_deadline = time.monotonic() + FINISH_TIMEOUT_S
+        self.flush()
+
+    def _wait_writable(self) -> bool:
+        if (remaining_s := self._finish_deadline - time.monotonic()) <= 0:
+            return False
+        poller = select.poll()
+        poller.register(self.fd, select.POLLOUT)
+        return bool(poller.poll(remaining_s * 1000))
 
     def receive(self) -> list[ToRole | ToSupervisor]:
         """Return the complete records available now. Raise ChannelClosedError at EOF."""

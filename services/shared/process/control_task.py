@@ -47,12 +47,15 @@ async def run_control(
             channel.flush()
 
     channel.on_pending = wake_writer
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(write_pending)
-        channel.flush()
-        await _read_commands(channel, on_command, options)
-        nursery.cancel_scope.cancel()
-    channel.on_pending = None
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_pending)
+            channel.flush()
+            await _read_commands(channel, on_command, options)
+            nursery.cancel_scope.cancel()
+    finally:
+        channel.on_pending = None
+        channel.finish()
 
 
 async def _read_commands(

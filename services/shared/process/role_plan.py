@@ -17,6 +17,7 @@ from services.shared.config.options.node import Options
 
 ROUTER_ROLE: Final = "router"
 JETSTREAM_ROLE: Final = "jetstream_node"
+RESOLVER_ROLE: Final = "resolver"
 
 NATS_LISTENER: Final = "nats"
 WEBSOCKET_LISTENER: Final = "websocket"

@@ -82,10 +82,13 @@ def _child_main(module: str, *, comm: str, title: str, control: int, output: int
         code = EXIT_CRASHED if plan is None else run(plan)
     except SystemExit as exit_request:
         code = exit_request.code if isinstance(exit_request.code, int) else EXIT_CRASHED
-    except BaseException:
+    except BaseException as error:
         import traceback
 
+        from services.shared.telemetry.boundary import append_to_report_file
+
         traceback.print_exc()
+        append_to_report_file(f"the shared state of {comm}", error, on_error=print)
     finally:
         # sys.exit would run the parent's atexit handlers.
         exit_immediately(code)

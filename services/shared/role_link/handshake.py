@@ -24,6 +24,7 @@ from services.shared.config.options.node import LinkAddress, Options
 from services.shared.net.listeners import ListenError, open_listener
 from services.shared.process.role_plan import Identity
 from services.shared.role_link.fd_passing import enlarge_send_buffer
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 VERSION: Final = 1
 TIMEOUT_S: Final = 3.0
@@ -197,6 +198,6 @@ def _read(link: socket.socket, kind: type[Line]) -> Line:
             raise HandshakeError("the connection was closed during the handshake")
         line += byte
     try:
-        return msgspec.json.decode(line, type=kind)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+        return decode_json(bytes(line), kind)
+    except InvalidJsonError:
         raise HandshakeError("the other side does not speak the role link protocol") from None

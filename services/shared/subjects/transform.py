@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from services.shared.subjects.tokens import FORBIDDEN, has_full_wildcard, is_valid_subject, wildcard_count
+from services.shared.wire.integers import parse_int64
 from services.shared.wire.quote import quote
 
 TOKENS_MAX: Final = 255
@@ -25,8 +26,9 @@ _INVALID_SUBJECT: Final = "invalid subject"
 _INT32_MIN: Final = -(2**31)
 _INT32_MAX: Final = 2**31 - 1
 _INT64_MAX: Final = 2**63 - 1
-_INTEGER: Final = re.compile(r"[+-]?[0-9]+")
-_ASCII_SPACE: Final = " \t\n\r\f\v"
+_ASCII_SPACE: Final = " \t\n\r\f"
+_ARGUMENTS: Final = re.compile(rf"(.*)\)[{_ASCII_SPACE}]*\}}\}}", re.DOTALL)
+"""Matches up to the last `) }}`."""
 
 
 class _Function(Struct, frozen=True):
@@ -37,21 +39,25 @@ class _Function(Struct, frozen=True):
 
 
 @cache
-def _call_regex(function: _Function) -> re.Pattern[str]:
-    """Return a regex that matches `{{ name ( arguments ) }}` and captures the arguments."""
+def _opening_regex(function: _Function) -> re.Pattern[str]:
+    """Return a regex that matches `{{ name (`."""
     name = "".join(f"[{word[0]}{word[0].upper()}]{word[1:]}" for word in function.words.split())
-    return re.compile(r"\{\{\s*" + name + r"\s*\((.*)\)\s*\}\}", re.ASCII)
+    return re.compile(rf"\{{\{{[{_ASCII_SPACE}]*{name}[{_ASCII_SPACE}]*\(")
 
 
 _WILDCARD: Final = _Function("wildcard")
 _PARTITION: Final = _Function("partition")
 _RANDOM: Final = _Function("random")
 _SPLIT: Final = _Function("split")
-_SIZED_FUNCTIONS: Final = tuple(
-    _Function(words, takes_size=True)
-    for words in ("split from left", "split from right", "slice from left", "slice from right", "left", "right")
+_FUNCTIONS: Final = (
+    _WILDCARD,
+    _PARTITION,
+    _RANDOM,
+    *(_Function(f"{cut} from {side}", takes_size=True) for cut in ("split", "slice") for side in ("left", "right")),
+    _SPLIT,
+    *(_Function(side, takes_size=True) for side in ("left", "right")),
 )
-_FUNCTIONS: Final = (_WILDCARD, _PARTITION, _RANDOM, *_SIZED_FUNCTIONS, _SPLIT)
+"""In the engine's order, which decides for a token that names several."""
 
 
 class Destination(Protocol):
@@ -128,16 +134,21 @@ def find_import_error(*, subject: str, to: str) -> str | None:
         if call is not None and call[0] is not _WILDCARD:
             reason = "the only mapping function allowed for import transforms is {{Wildcard()}}"
             return f"invalid mapping destination: {reason} in {token}"
-        number = _integer(token[1:]) if token.startswith("$") else None
-        if number is None and call is not None:
-            number = _integer(call[1][0].strip(_ASCII_SPACE))
-        if number is not None:
+        if (number := find_reference(token)) is not None:
             used.append(number)
     if set(used) != set(range(1, wildcard_count(subject) + 1)):
         return f"invalid mapping destination: not using all of the token wildcard(s) in {to}"
     if len(set(used)) < len(used):
         return f"invalid mapping destination: a token wildcard is used twice in {to}"
     return None
+
+
+def find_reference(token: str) -> int | None:
+    """Return the number in `$n` or `{{wildcard(n)}}`, or None for any other token."""
+    if token.startswith("$"):
+        return parse_int64(token[1:])
+    call = _find_call(token) if _is_braced(token) else None
+    return parse_int64(call[1][0].strip(_ASCII_SPACE)) if call is not None and call[0] is _WILDCARD else None
 
 
 def number_wildcards(pattern: str) -> str:
@@ -152,7 +163,7 @@ def local_filter(to: str) -> str:
 
 
 def _is_reference(token: str) -> bool:
-    return _is_braced(token) or (token.startswith("$") and _integer(token[1:]) is not None)
+    return _is_braced(token) or (token.startswith("$") and parse_int64(token[1:]) is not None)
 
 
 def _check_tokens(tokens: list[str]) -> None:
@@ -174,11 +185,16 @@ def _is_braced(token: str) -> bool:
 
 
 def _find_call(token: str) -> tuple[_Function, list[str]] | None:
-    """Return the function and arguments in a token, ignoring whitespace after commas."""
+    """Return the function and arguments in a token, ignoring whitespace after commas.
+
+    The first opening decides. Trying the later ones would take quadratic time, here and in the engine.
+    """
     for function in _FUNCTIONS:
-        match = _call_regex(function).search(token)
-        if match is not None:
-            first, *others = match[1].split(",")
+        if (opening := _opening_regex(function).search(token)) is not None:
+            arguments = _ARGUMENTS.match(token, opening.end())
+            if arguments is None or "\n" in arguments[1]:
+                return None
+            first, *others = arguments[1].split(",")
             return function, [first, *(other.lstrip(_ASCII_SPACE) for other in others)]
     return None
 
@@ -186,7 +202,7 @@ def _find_call(token: str) -> tuple[_Function, list[str]] | None:
 def _check_references(token: str, *, source: str) -> None:
     """Check `$n` references and function arguments. Other tokens are literals."""
     if token.startswith("$"):
-        number = _integer(token[1:])
+        number = parse_int64(token[1:])
         if number is not None:
             _check_index(number, token, source=source)
         return
@@ -236,18 +252,10 @@ def _check_index(index: int, token: str, *, source: str) -> None:
 
 
 def _number(text: str, token: str, *, minimum: int = -_INT64_MAX - 1, maximum: int = _INT64_MAX) -> int:
-    number = _integer(text.strip(_ASCII_SPACE))
+    number = parse_int64(text.strip(_ASCII_SPACE))
     if number is None or not minimum <= number <= maximum:
         raise _bad_argument(token)
     return number
-
-
-def _integer(text: str) -> int | None:
-    """Parse a signed 64-bit decimal integer, or return None."""
-    if _INTEGER.fullmatch(text) is None or len(text) > TOKENS_MAX:
-        return None
-    number = int(text)
-    return number if -_INT64_MAX - 1 <= number <= _INT64_MAX else None
 
 
 def _bad_argument(token: str) -> _TransformError:

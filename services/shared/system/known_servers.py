@@ -5,8 +5,9 @@ The table is bounded, so forged heartbeats from a system account user cannot exh
 
 from __future__ import annotations
 
-import json
 from typing import Final, NamedTuple
+
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 SERVER_TIMEOUT_NS: Final = 150_000_000_000
 """A server is removed after this long without a heartbeat."""
@@ -85,8 +86,8 @@ def parse_sender(subject: bytes, body: bytes) -> Sender:
     tokens = subject.decode(errors="replace").split(".")
     server_id = tokens[_ID_TOKEN_INDEX] if len(tokens) > _ID_TOKEN_INDEX else ""
     try:
-        event = json.loads(body)
-    except (ValueError, RecursionError):
+        event = parse_json(body)
+    except InvalidJsonError:
         return Sender()
     block = event.get("server", event) if isinstance(event, dict) else None
     if not isinstance(block, dict) or block.get("id") != server_id:

@@ -37,6 +37,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """Host and port of configured routes without a connection."""
     leaf_remotes: int
     leaf_remotes_connected: int
+    internal_errors: dict[str, int] = {}
+    """Counts by role since the router started. Earlier releases send none."""
 
 
 class Histogram(msgspec.Struct, frozen=True):
@@ -46,6 +48,10 @@ class Histogram(msgspec.Struct, frozen=True):
     buckets: list[int] = []
     count: int = 0
     sum_s: float = 0.0
+
+    def __post_init__(self) -> None:
+        if len(self.bounds_s) != len(self.buckets):
+            raise ValueError("a histogram needs one bound for each bucket")
 
 
 class Disk(msgspec.Struct, frozen=True):

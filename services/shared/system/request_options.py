@@ -5,11 +5,10 @@ Like Go's decoder, this ignores nulls and unknown fields. Errors match Go's mess
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 FILTERS: Final[Mapping[str, str]] = {
     "server_name": "string",
@@ -20,14 +19,6 @@ FILTERS: Final[Mapping[str, str]] = {
     "domain": "string",
 }
 """Server filters accepted by every endpoint."""
-
-_ERROR_CONTEXTS: Final = (
-    ("Expecting property name", "looking for beginning of object key string"),
-    ("Expecting ':'", "after object key"),
-    ("Expecting ','", "after object key:value pair"),
-    ("Extra data", "after top-level value"),
-)
-"""Maps Python's JSON syntax errors to Go's wording."""
 
 _UINT64_MAX: Final = (1 << 64) - 1
 _INT64_MAX: Final = (1 << 63) - 1
@@ -49,9 +40,9 @@ def parse_request_options(body: bytes, *, kind: str, field_types: Mapping[str, s
     if len(body) > _REQUEST_BYTES_MAX:
         raise OptionsError(f"request of {len(body)} bytes exceeds the limit of {_REQUEST_BYTES_MAX}")
     try:
-        value = json.loads(body)
-    except (ValueError, RecursionError) as error:
-        raise OptionsError(_format_syntax_error(body, error)) from error
+        value = parse_json(body)
+    except InvalidJsonError as error:
+        raise OptionsError(str(error)) from error
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -107,20 +98,6 @@ def _kind_of(value: object) -> str:
             return "array"
         case _:
             return "object"
-
-
-def _format_syntax_error(body: bytes, error: Exception) -> str:
-    at = error.pos if isinstance(error, json.JSONDecodeError) else len(body)
-    text = body.decode(errors="replace")
-    if not text.strip() or at >= len(text.rstrip()):
-        return "unexpected end of JSON input"
-    message = error.msg if isinstance(error, json.JSONDecodeError) else ""
-    where = next((go for python, go in _ERROR_CONTEXTS if message.startswith(python)), "looking for beginning of value")
-    return f"invalid character {_character(text[at])} {where}"
-
-
-def _character(character: str) -> str:
-    return {"'": "'\\''", '"': "'\"'"}.get(character) or f"'{quote(character)[1:-1]}'"
 
 
 def matches_filters(

@@ -119,9 +119,9 @@ class SystemServices:
         write = encode_large_json if endpoint.large else encode_json
         return write({"server": self.server_json(), endpoint.wrapper: data})
 
-    def status_response(self, error: str) -> bytes:
+    def status_response(self, error: str, *, code: int = INTERNAL_ERROR) -> bytes:
         """Build the response for an asynchronous operation. `error` is empty on success."""
-        extra = {"error": _error(INTERNAL_ERROR, error)} if error else {}
+        extra = {"error": _error(code, error)} if error else {}
         return encode_json({"server": self.server_json(), **extra})
 
     def data_response(self, data: object) -> bytes:

@@ -13,8 +13,8 @@ from msgspec import Struct
 
 Level = Literal["INF", "DBG", "WRN", "ERR", "FTL", "TRC"]
 
-LIMITED_TEXTS_MAX: Final = 1_024
-LIMITED_PERIOD_NS: Final = 1_000_000_000
+TRACEBACK_INTERVAL_NS: Final = 60_000_000_000
+"""Internal errors at one place in the code are logged at most this often."""
 LINE_CHARS_MAX: Final = 65_536
 """Longer messages are truncated so that one line cannot fill the log queue."""
 
@@ -62,37 +62,29 @@ def sanitize_line(text: str) -> str:
     return text if text.isprintable() else text.translate(_CONTROL)
 
 
-class OncePerSecond:
-    """Limits each distinct message to once per second, tracking a bounded number of messages."""
+class _ErrorPlace:
+    """When the last internal error at one place in the code was logged, and how many have happened there since."""
 
-    __slots__ = ("_last",)
+    __slots__ = ("logged_ns", "unlogged")
 
-    def __init__(self) -> None:
-        self._last: dict[str, int] = {}
-
-    def allow(self, text: str, *, now_ns: int) -> bool:
-        """Return whether the message may be logged now."""
-        last = self._last.pop(text, None)
-        if last is not None and now_ns - last < LIMITED_PERIOD_NS:
-            self._last[text] = last
-            return False
-        if len(self._last) >= LIMITED_TEXTS_MAX:
-            del self._last[next(iter(self._last))]
-        self._last[text] = now_ns
-        return True
+    def __init__(self, logged_ns: int) -> None:
+        self.logged_ns = logged_ns
+        self.unlogged = 0
 
 
 class Logger:
     """A non-blocking logger that passes lines to `emit`.
 
-    Check `debug_enabled` or `trace_enabled` before building an expensive message.
+    Check `debug_enabled` or `trace_enabled` before building an expensive message. `on_internal_error` is called for
+    every internal error, logged or not, so that the role can count it.
     """
 
-    __slots__ = ("_emit", "_limit", "debug_enabled", "trace_enabled")
+    __slots__ = ("_emit", "_error_places", "debug_enabled", "on_internal_error", "trace_enabled")
 
     def __init__(self, emit: Callable[[Level, str], None], *, debug: bool = False, trace: bool = False) -> None:
         self._emit = emit
-        self._limit = OncePerSecond()
+        self._error_places: dict[str, _ErrorPlace] = {}
+        self.on_internal_error: Callable[[], None] = lambda: None
         self.debug_enabled = debug
         self.trace_enabled = trace
 
@@ -110,13 +102,21 @@ class Logger:
     def warn(self, text: str) -> None:
         self._emit("WRN", text)
 
-    def warn_limited(self, text: str, *, now_ns: int) -> None:
-        """Log a warning unless the same message was logged within the last second."""
-        if self._limit.allow(text, now_ns=now_ns):
-            self._emit("WRN", text)
-
     def error(self, text: str) -> None:
         self._emit("ERR", text)
+
+    def internal_error(self, place: str, describe: Callable[[], Sequence[str]], *, now_ns: int) -> None:
+        """Log the lines that `describe` returns, unless an error at the same `place` was logged recently."""
+        last = self._error_places.get(place)
+        if last is not None and now_ns - last.logged_ns < TRACEBACK_INTERVAL_NS:
+            last.unlogged += 1
+        else:
+            self._error_places[place] = _ErrorPlace(now_ns)
+            summary, *details = describe()
+            repeats = f" ({last.unlogged} more were not logged)" if last is not None and last.unlogged else ""
+            for line in (summary + repeats, *details):
+                self._emit("ERR", line)
+        self.on_internal_error()
 
     def fatal(self, text: str) -> None:
         """Log an `[FTL]` line. Does not exit the process."""

@@ -60,3 +60,4 @@ class CloseReason(IntEnum):
     PROXY_NOT_TRUSTED = (36, "Proxy Not Trusted", 1011)
     PROXY_REQUIRED = (37, "Proxy Required", 1011)
     MQTT_STORAGE_FAILURE = (38, "MQTT Storage Failure", 1011)
+    INTERNAL_ERROR = (39, "Internal Error", 1011)

@@ -12,6 +12,9 @@ from typing import Final
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
+INTERNAL_ERROR: Final = "Internal Error"
+"""The server failed while it handled this connection. Its log has the traceback. Closes: Internal Error."""
+
 UNKNOWN_PROTOCOL_OPERATION: Final = "Unknown Protocol Operation"
 """An unknown operation, or a payload not followed by CRLF. Closes: Protocol Violation."""
 
@@ -77,6 +80,7 @@ VIOLATION_TOO_MANY_TOKENS: Final = ", too many tokens"
 
 CLOSES: Final[Mapping[str, CloseReason]] = MappingProxyType(
     {
+        INTERNAL_ERROR: CloseReason.INTERNAL_ERROR,
         UNKNOWN_PROTOCOL_OPERATION: CloseReason.PROTOCOL_VIOLATION,
         AUTHORIZATION_VIOLATION: CloseReason.AUTHENTICATION_FAILURE,
         AUTHENTICATION_TIMEOUT: CloseReason.AUTHENTICATION_TIMEOUT,

@@ -22,8 +22,14 @@ HELLO: Final = f"{CLUSTER_PREFIX}HELLO"
 META_GROUP: Final = f"{CLUSTER_PREFIX}META"
 """Routers learn each cluster's meta group from the queue names that are subscribed to this subject."""
 
+LOAD_ACCOUNT: Final = f"{CLUSTER_PREFIX}ACCOUNTS.LOAD"
+"""Has all jetstream_nodes load the account in the payload. Each meta leader then answers with `loaded_response`."""
+
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
+
+INTERNAL_ERRORS: Final = f"{NODE_PREFIX}INTERNAL.ERRORS"
+"""A role publishes its name here for each of its internal errors, which the first router counts."""
 
 # Between a separately started resolver and the roles that need accounts.
 RESOLVER_UP: Final = f"{NODE_PREFIX}RESOLVER.UP"
@@ -31,6 +37,20 @@ ACCOUNTS_SYNC: Final = f"{NODE_PREFIX}RESOLVER.SYNC"
 ACCOUNT_LOOKUP: Final = f"{NODE_PREFIX}RESOLVER.LOOKUP"
 ACCOUNT_LOOKUP_DONE: Final = f"{NODE_PREFIX}RESOLVER.DONE"
 ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
+
+
+def loaded_response(domain: str) -> bytes:
+    """Return the answer to `LOAD_ACCOUNT` from a JetStream domain."""
+    return f"+OK {domain}".encode()
+
+
+def loaded_marker(response: bytes) -> str:
+    """Return the subject to which the sender of a `loaded_response` briefly subscribes in the loaded account.
+
+    The response uses the system account's connections, so it can overtake the interest in the account's API.
+    The interest in this subject follows that interest on the same connections.
+    """
+    return f"{CLUSTER_PREFIX}ACCOUNTS.LOADED.{hashlib.sha256(response).hexdigest()[:12]}"
 
 
 def account_updates(role: str) -> str:

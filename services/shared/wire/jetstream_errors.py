@@ -62,6 +62,7 @@ class ErrorCode(IntEnum):
     SOURCE_MAX_MSG_SIZE = (10046, 400, "stream source must have max message size >= target")
     INSUFFICIENT_STORAGE = (10047, 500, "insufficient storage resources available")
     STREAM_CREATE_FAILED = (10049, 500, "")
+    STREAM_GENERAL_ERROR = (10051, 500, "")
     STREAM_CONFIG_INVALID = (10052, 500, "")
     MESSAGE_TOO_LARGE = (10054, 400, "message size exceeds maximum allowed")
     MIRROR_NOT_UPDATABLE = (10055, 400, "stream mirror configuration can not be updated")

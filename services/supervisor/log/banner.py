@@ -44,7 +44,7 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
         yield "WRN", "Plaintext passwords detected, use nkeys or bcrypt"
     if options.config_file:
         yield "INF", f"Using configuration file: {options.config_file} ({options.config_digest})"
-    for warning in options.ignored_options:
+    for warning in (*options.file_warnings, *options.ignored_options):
         yield "WRN", warning
     for error in callout_errors(options):
         yield "ERR", error

@@ -77,6 +77,8 @@ class ReloadCoordinator:
     def _broadcast(self, reloaded: ReloadResult, requester: Requester | None) -> None:
         if self._pending is not None:
             self._complete(self._pending)  # Log the previous reload's completion first.
+        for warning in reloaded.warnings:
+            self._log.write("WRN", warning)
         *changes, final_line = reloaded.lines
         for line in changes:
             self._log.write(reloaded.level, line)

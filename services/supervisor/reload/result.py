@@ -29,6 +29,8 @@ class ReloadResult(Struct, frozen=True, kw_only=True):
 
     options: Options
     lines: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    """Logged before the lines."""
     level: Level = "INF"
     changes: AccountChanges | None = None
     """Set if only accounts changed."""

@@ -17,6 +17,7 @@ from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import decode_json
 from services.tools.command import CommandError
 
 T = TypeVar("T")
@@ -112,7 +113,7 @@ class JetStream:
 
     async def read(self, kind: type[T], endpoint: str, body: object = None) -> T:
         """Send a request and decode the response as `kind`. Raise ApiError on failure."""
-        return msgspec.json.decode(await self.call(endpoint, body), type=kind)
+        return decode_json(await self.call(endpoint, body), kind)
 
     async def find(self, kind: type[T], endpoint: str, body: object = None, *, missing: int) -> T | None:
         """Like `read`, but return None for the error code `missing`."""
@@ -154,7 +155,7 @@ class JetStream:
                 response = await self._request(f"STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
             return response
 
-        return msgspec.json.decode(await retry(send), type=StreamState)
+        return decode_json(await retry(send), StreamState)
 
     async def check_import_api(self) -> None:
         """Probe for `STREAM.IMPORT` with a nonexistent stream. Raise CommandError if the server does not support it."""
@@ -176,7 +177,7 @@ class JetStream:
             raise ApiError(
                 f"JetStream on the {self.side} did not respond to {endpoint}: {error}", ErrorCode.UNAVAILABLE
             ) from None
-        if (api_error := msgspec.json.decode(reply.data, type=_Response).error) is not None:
+        if (api_error := decode_json(reply.data, _Response).error) is not None:
             raise ApiError(f"the {self.side} rejected {endpoint}: {api_error.description}", api_error.err_code)
         return reply.data
 

@@ -9,8 +9,9 @@ from typing import Final, NamedTuple
 
 from services.jetstream_node.api.import_handler import ImportBatch
 from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.streams.staging import STAGED_KEY
+from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.quote import quote
 from services.tools.command import CommandError, progress
 from services.tools.migrate import freeze
 from services.tools.migrate.api import JetStream, StreamInfo, StreamState
@@ -32,6 +33,15 @@ class Settings(NamedTuple):
     replicas: int | None
     drop_placement: bool
     ack_wait_s: float
+
+
+def _report_unknown_keys(name: str, record: StreamRecord) -> None:
+    owners = {f"stream {name}": find_unknown_keys(record.config.get("metadata") or (), known=STREAM_KEYS)}
+    for consumer, config in record.consumers.items():
+        owners[f"consumer {name} > {consumer}"] = find_unknown_keys(config.get("metadata") or (), known=CONSUMER_KEYS)
+    for owner, keys in owners.items():
+        for key in keys:
+            progress(f"warning: the metadata key {quote(key)} of {owner} is copied, but has no effect")
 
 
 class Migration:
@@ -153,6 +163,7 @@ class Migration:
             record.consumers = {item.name: item.config for item in await source.consumers(name)}
             if check_consumers:
                 await copy_consumers(target, name, record.consumers)
+                _report_unknown_keys(name, record)
 
     def _target_config(self, config: JsonObject) -> JsonObject:
         filtered = {

@@ -10,6 +10,7 @@ import nats.errors
 from services.jetstream_node.schema.config import is_valid_name
 from services.shared.subjects.tokens import matches
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import CommandError
 from services.tools.migrate.api import REQUEST_TIMEOUT_S, ApiError, JetStream, StreamInfo, retry
 from services.tools.redrive.letters import Header, Letter
@@ -120,10 +121,10 @@ class Sender:
         headers = _HeaderLines(publish.headers) if publish.headers else None
         try:
             reply = await self._api.client.request(publish.subject, publish.payload, REQUEST_TIMEOUT_S, headers=headers)
-            ack = msgspec.json.decode(reply.data, type=_PubAck)
+            ack = decode_json(reply.data, _PubAck)
         except nats.errors.BadHeaderError as error:
             raise RejectedError(str(error)) from None
-        except (nats.errors.Error, msgspec.DecodeError) as error:
+        except (nats.errors.Error, InvalidJsonError) as error:
             text = f"{publish.stream} did not acknowledge a message on {publish.subject!r}: {error}"
             may_retry = publish.is_deduplicated or isinstance(error, nats.errors.NoRespondersError)
             raise (ApiError(text, ErrorCode.UNAVAILABLE) if may_retry else CommandError(text)) from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from services.jetstream_node.replicas.batches import BATCH_SIZE
+from services.shared.process.batches import BATCH_SIZE
 from tests.kit.jetstream_clusters import jetstream_cluster
 
 NAMES = [f"C{number:04}" for number in range(2 * BATCH_SIZE)]

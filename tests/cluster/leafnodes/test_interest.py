@@ -44,6 +44,20 @@ async def test_leafnode_applies_advertised_permissions(kinds: Kinds) -> None:
 
 
 @parametrize_hub_and_leaf
+async def test_advertised_permissions_may_name_a_queue_group(kinds: Kinds) -> None:
+    permissions = '{ subscribe: { allow: ["in.>", "jobs workers"], deny: ["in.a others"] } }'
+    users = f"""
+        authorization {{ users: [{{user: limited, password: p, permissions: {permissions}}}, {{user: local}}] }}
+        no_auth_user: local"""
+    async with (
+        tapped_leaf(kinds, hub=HUB + users, user="limited") as (hub, leaf, _),
+        connected_client(hub) as hub_client,
+        connected_client(leaf) as leaf_client,
+    ):
+        await wait_for_delivery(hub_client, leaf_client, "in.a")
+
+
+@parametrize_hub_and_leaf
 async def test_deny_imports_and_exports(kinds: Kinds) -> None:
     denied = 'deny_imports: ["no.in.>"], deny_exports: ["no.out.>"]'
     async with (

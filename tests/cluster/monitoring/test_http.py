@@ -91,6 +91,12 @@ async def test_double_slash_redirects() -> None:
         assert (page.status, page.headers["location"]) == (307, "/varz?a=b")
 
 
+async def test_redirect_keeps_the_path_escaped() -> None:
+    async with running_server(OURS, monitoring=True) as server:
+        page = await get(server, "//%00%0d%0a%e2%82%ac%5c%3f?a=%0a")
+        assert (page.status, page.headers["location"]) == (307, "/%00%0D%0A%E2%82%AC%5C%3F?a=%0a")
+
+
 async def test_jsonp_callback() -> None:
     async with running_server(OURS, monitoring=True) as server:
         page = await get(server, "/connz?callback=show")

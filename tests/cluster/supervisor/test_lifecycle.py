@@ -150,7 +150,8 @@ def connect_to_new_process(connect, pid):  # type: ignore[no-untyped-def]
     return connection, facts
 
 
-def test_startup_crash_loop_stops_node(tmp_path: Path) -> None:
+def test_startup_crash_loop_stops_node(tmp_path: Path, expect_internal_error) -> None:
+    expect_internal_error("of router fails")
     crashing = {"name": "router", "module": "tests.cluster.roles.crashing", "comm": "nf-router", "essential": True}
     with supervised(tmp_path, roles=[crashing, {**ECHO, "name": "other", "essential": False}]) as node:
         assert node.wait_exit() == 1

@@ -20,11 +20,11 @@ from tests.kit.servers import ServerKind, expect_start_failure, running_server
 
 @asynccontextmanager
 async def https_account_server(
-    own: Issued, client: Issued, directory: Path
+    own: Issued, client: Issued, directory: Path, *, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED
 ) -> AsyncIterator[tuple[AccountServer, str]]:
     """Yield an account server that demands a client certificate, and a configuration that uses it."""
     context = own.context(directory, ssl.PROTOCOL_TLS_SERVER)
-    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_mode = verify_mode
     context.load_verify_locations(client.write_root(directory))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
@@ -59,3 +59,13 @@ async def test_invalid_certificate_is_rejected(server_kind: ServerKind, problem:
         code, output = await trio.to_thread.run_sync(partial(expect_start_failure, server_kind, config=config))
         assert code != 0 and "certificate" in output
         assert not web.requested_paths
+
+
+async def test_roots_of_the_system_are_trusted_by_default(server_kind: ServerKind, tmp_path: Path) -> None:
+    own = issue("web", CA, LOOPBACK)
+    roots = {"SSL_CERT_FILE": str(own.write_root(tmp_path))}
+    async with (
+        https_account_server(own, own, tmp_path, verify_mode=ssl.CERT_NONE) as (web, config),
+        running_server(server_kind, config=config.partition("resolver_tls")[0], more_environment=roots),
+    ):
+        assert PATH in web.requested_paths

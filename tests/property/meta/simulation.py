@@ -11,6 +11,7 @@ import itertools
 import json
 import random
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -364,6 +365,15 @@ class Simulation:
         return f"groups {missing} were never created" if missing else ""
 
 
+class _InlineExecutor:
+    """Runs a job at once. A thread would follow real time, and would go on writing after its node was killed."""
+
+    def submit(self, job: Callable[..., None], *arguments: object) -> Future[None]:
+        result = Future[None]()
+        result.set_result(job(*arguments))
+        return result
+
+
 @contextmanager
 def _simulated_clock(rng: random.Random) -> Iterator[None]:
     """Patch modules to use simulated time, and make meta snapshots more frequent."""
@@ -374,6 +384,7 @@ def _simulated_clock(rng: random.Random) -> Iterator[None]:
         for module in (server, meta_leader, leaders, membership):
             stack.enter_context(patch.object(module, "time", clock))
         stack.enter_context(patch.object(meta_store, "CHECKPOINT_ENTRIES", rng.choice((3, 10, 256))))
+        stack.enter_context(patch.object(meta_store, "ThreadPoolExecutor", lambda *_: _InlineExecutor()))
         yield
 
 

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from services.shared.config.flags.overrides import FlagOverrides
+from services.shared.config.load import load_options
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.servers import find_nats_server, server_environment
 
 ROOT = Path(__file__).resolve().parents[3]
 CONFIGS = sorted((ROOT / "deploy" / "configs").glob("*.conf"))
 CHECK_TIMEOUT_S = 30.0
+VARIABLES = dict.fromkeys(("NODE_NAME", "EDGE_NAME", "DATA_DIR", "NATS_TOKEN"), "x") | dict.fromkeys(
+    ("CLIENT_ADVERTISE", *(f"{name}_LISTEN" for name in ("CLIENT", "MONITOR", "CLUSTER", "LEAFNODE", "MQTT"))),
+    "127.0.0.1:1",
+)
 
 
 def check(program: list[str], config: Path, authority: CertificateAuthority) -> subprocess.CompletedProcess[str]:
@@ -49,6 +56,29 @@ def test_example_configs_exist() -> None:
 def test_example_is_valid(config: Path, authority: CertificateAuthority) -> None:
     result = check([sys.executable, "-m", "services.cli.main", "server"], config, authority)
     assert result.returncode == 0, result.stderr
+    assert len(result.stderr.splitlines()) == 1, "only the verdict is printed"
+
+
+def test_cluster_and_edge_files_replace_no_setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    init = ["init", str(tmp_path), "--routes", "n1:6222", "--leafnodes", "n1:7422", "--operator"]
+    subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
+    plain = tmp_path / "plain"
+    init = ["init", str(plain), *init[2:-1]]
+    subprocess.run([sys.executable, "-m", "services.cli.main", *init], cwd=ROOT, check=True, timeout=CHECK_TIMEOUT_S)
+    for source in [
+        *ROOT.glob("deploy/cluster/node*.conf"),
+        *ROOT.glob("deploy/*/operator.conf"),
+        *ROOT.glob("deploy/edge/*.conf"),
+    ]:
+        directory = tmp_path if source.stem == "operator" else plain
+        shutil.copytree(source.parent, directory / source.parent.name, dirs_exist_ok=True)
+        monkeypatch.chdir(directory)
+        loaded = load_options(
+            flags=FlagOverrides(config_file=f"{source.parent.name}/{source.name}"),
+            environ=VARIABLES,
+            read_file=lambda path: Path(path).read_bytes(),
+        )
+        assert (loaded.warnings, loaded.options.file_warnings) == ((), ()), source
 
 
 @pytest.mark.parametrize("config", CONFIGS, ids=lambda path: path.stem)

@@ -12,6 +12,7 @@ HEADERS, NO_RESPONDERS = b"NATS/1.0\r\n\r\n", b"NATS/1.0 503\r\n\r\n"
 SENT = [
     (b"MSG a 1 2\r\nhi\r\n", Message(subject="a", reply="", body=b"hi")),
     (b"MSG a 12 r.1 0\r\n\r\n", Message(subject="a", reply="r.1", body=b"")),
+    (b"MSG a\x0bb 1 r\x0c1 0\r\n\r\n", Message(subject="a\x0bb", reply="r\x0c1", body=b"")),
     (b"PING\r\n", None),
     (b"HMSG b 3 r 12 14\r\n" + HEADERS + b"\r\n\r\n", Message(subject="b", reply="r", headers=HEADERS, body=b"\r\n")),
     (b"HMSG i 4 16 16\r\n" + NO_RESPONDERS + b"\r\n", Message(subject="i", reply="", headers=NO_RESPONDERS, body=b"")),

@@ -36,7 +36,8 @@ def test_codes_are_stable_and_round_trip() -> None:
     assert CloseReason.CLIENT_CLOSED == 1
     assert CloseReason.PROXY_REQUIRED == 37
     assert CloseReason.MQTT_STORAGE_FAILURE == 38
-    assert [CloseReason(code).value for code in range(1, len(CloseReason) + 1)] == list(range(1, 39))
+    assert CloseReason.INTERNAL_ERROR == 39
+    assert [CloseReason(code).value for code in range(1, len(CloseReason) + 1)] == list(range(1, 40))
 
 
 def test_close_reasons_have_valid_websocket_status() -> None:

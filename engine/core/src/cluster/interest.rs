@@ -17,6 +17,12 @@ impl InterestOwner {
         let conn = conns.get(sub.conn)?;
         Some(Self { slot: sub.conn, kind: conn.kind, cluster: sub.origin.unwrap_or(conn.cluster()) })
     }
+
+    /// The owner of the interest that a stream import creates in the exporting account. It has no cluster, because a
+    /// leafnode's own cluster may be the one that publishes there.
+    pub(crate) fn in_exporter(self) -> Self {
+        Self { cluster: 0, ..self }
+    }
 }
 
 /// Account ID, subject and optional queue group.

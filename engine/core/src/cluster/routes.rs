@@ -181,7 +181,7 @@ impl Routes {
         // When tracing, each line is sent separately so that it gets its own trace entry.
         for line in lines {
             if !line.is_empty() {
-                conns.send(peer, &line);
+                conns.send_interest(peer, &line);
             }
         }
     }
@@ -256,7 +256,7 @@ impl Routes {
                 let name = Some(&*account.name).filter(|_| conn.sends_account_name());
                 let mut line = Vec::with_capacity(account.name.len() + subject.len() + 32);
                 push_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
-                conns.send(peer, &line);
+                conns.send_interest(peer, &line);
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Per-connection state: identity, limits, permissions and pending output.
 
+use std::collections::BTreeMap;
+
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
@@ -21,6 +23,8 @@ use crate::transport::write_deadline::WriteBatch;
 pub(crate) struct LeafnodeState {
     /// ID of the remote cluster; 0 if unclustered.
     pub cluster: u32,
+    /// Like `cluster`, but a hub without a cluster has an ID of its own.
+    pub site: u32,
     /// Interest counts advertised to the peer, keyed by `subject` or `subject queue`.
     pub advertised: BytesMap<u32>,
 }
@@ -32,8 +36,8 @@ pub struct Conn {
     pub(crate) admission: Admission,
     pub(crate) out: OutBuf,
     pub(crate) subs: BytesMap<u32>,
-    /// Remote interest in accounts that are not yet known locally, with queue weights.
-    pub(crate) deferred_interest: BytesMap<u32>,
+    /// Remote interest in accounts that are not yet known locally, with queue weights. An account's keys are adjacent.
+    pub(crate) deferred_interest: BTreeMap<Box<[u8]>, u32>,
     pub(crate) last_match: LastMatch,
     pub(crate) reply_grants: Option<Box<ReplyGrants>>,
     /// Set once a leafnode connection is established.
@@ -93,7 +97,7 @@ impl Conn {
             admission,
             out: OutBuf::default(),
             subs: BytesMap::with_hasher(seeded_state(seed)),
-            deferred_interest: BytesMap::with_hasher(seeded_state(seed)),
+            deferred_interest: BTreeMap::new(),
             last_match: LastMatch::default(),
             reply_grants: None,
             leaf: None,
@@ -154,6 +158,11 @@ impl Conn {
     /// Returns the ID of a leafnode's cluster, or 0 if there is none.
     pub(crate) fn cluster(&self) -> u32 {
         self.leaf.as_ref().map_or(0, |leaf| leaf.cluster)
+    }
+
+    /// Like `cluster`, but tells hubs without a cluster apart.
+    pub(crate) fn site(&self) -> u32 {
+        self.leaf.as_ref().map_or(0, |leaf| leaf.site)
     }
 
     /// Returns true once CONNECT has been accepted, or if none is required.
@@ -223,6 +232,7 @@ impl<'a> Message<'a> {
             queue_filter: None,
             is_stream_output: false,
             echo: conn.admission.options.echo,
+            is_imported: false,
             account: conn.admission.account,
             subject,
             reply: p.reply,

@@ -35,15 +35,15 @@ impl Conn {
 
     /// Removes and returns an account's deferred interest, as `origin subject [queue]` keys with their weights.
     pub(crate) fn take_deferred_interest(&mut self, account: &[u8]) -> Vec<(Vec<u8>, u32)> {
-        let start = [account, b" "].concat();
-        let mut taken = Vec::new();
-        self.deferred_interest.retain(|key, &mut weight| match key.strip_prefix(start.as_slice()) {
-            Some(interest) => {
-                taken.push((interest.to_vec(), weight));
-                false
-            }
-            None => true,
-        });
+        let start: Box<[u8]> = [account, b" "].concat().into();
+        let taken: Vec<_> = self
+            .deferred_interest
+            .range(start.clone()..)
+            .map_while(|(key, &weight)| Some((key.strip_prefix(&*start)?.to_vec(), weight)))
+            .collect();
+        for (interest, _) in &taken {
+            self.deferred_interest.remove([&start, interest.as_slice()].concat().as_slice());
+        }
         taken
     }
 }

@@ -3,10 +3,12 @@
 mod admission;
 mod anonymous_connect;
 mod api_window;
+mod blocked;
 mod conn;
 mod deferred_interest;
 mod gateway_state;
 mod identity;
+mod invariants;
 mod last_match;
 mod link_trace;
 mod output;
@@ -30,6 +32,7 @@ use crate::protocol::{ConnKind, ConnectOptions};
 use crate::settings::Settings;
 
 pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides};
+pub(crate) use blocked::{is_blocked, BlockedDelivery, BLOCKED_BYTES};
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::GatewayState;
@@ -41,13 +44,12 @@ pub(crate) use protocol_trace::{traced_body, traced_line};
 pub(crate) use requester_cache::RequesterCache;
 pub use subscriptions::Sub;
 pub(crate) use subscriptions::Subscriptions;
+pub use timers::LinkActivity;
 pub(crate) use timers::Timeout;
 
 /// Maximum number of droppable events queued for the control plane.
 const DROPPABLE_EVENTS_MAX: usize = 16_384;
 const DROPPABLE_EVENT_BYTES_MAX: usize = 32 << 20;
-/// The control line limit for servers, as a multiple of the client limit.
-const CONTROL_LINE_FACTOR: usize = 16;
 /// Control line space reserved for the verb, sizes, queue weight and gateway reply prefix.
 const LINE_OVERHEAD_BYTES: usize = 64;
 
@@ -181,6 +183,7 @@ impl Connections {
     pub(crate) fn decrement_account_conns(&mut self, accounts: &mut Accounts, slot: u32) {
         let client = self.slots.get(slot).filter(|conn| conn.kind == ConnKind::Client && conn.is_authenticated());
         if let Some(account) = client.and_then(|conn| accounts.get_mut(conn.admission.account)) {
+            debug_assert!(account.conns > 0, "the client was not counted");
             account.conns = account.conns.saturating_sub(1);
         }
     }
@@ -198,7 +201,8 @@ impl Connections {
     /// Frees the slot of a closing connection after the I/O driver has closed its socket.
     pub(crate) fn remove_conn(&mut self, slot: u32) {
         self.clear_backlog(slot);
-        if self.slots.get(slot).is_some_and(|conn| conn.closing.is_some()) {
+        if let Some(conn) = self.slots.get(slot).filter(|conn| conn.closing.is_some()) {
+            debug_assert!(conn.subs.is_empty(), "subscriptions would pass to the slot's next connection");
             self.slots.remove(slot);
         }
     }
@@ -237,11 +241,6 @@ impl Connections {
         self.slots.get(slot).is_some_and(|conn| *conn.admission.peer_hash == *hash)
     }
 
-    #[inline]
-    pub(crate) fn peer_control_line_max(&self) -> usize {
-        self.settings.control_line_max.saturating_mul(CONTROL_LINE_FACTOR)
-    }
-
     /// Resolves the account ID for a protocol line from a server.
     pub(crate) fn account_of(&self, accounts: &Accounts, slot: u32, name: &[u8]) -> Option<u32> {
         let conn = self.slots.get(slot)?;
@@ -256,7 +255,7 @@ impl Connections {
     #[inline]
     pub(crate) fn fits_route_control_line(&self, arguments: [&[u8]; 3]) -> bool {
         let bytes: usize = arguments.iter().map(|argument| argument.len()).sum();
-        bytes + LINE_OVERHEAD_BYTES <= self.peer_control_line_max()
+        bytes + LINE_OVERHEAD_BYTES <= self.settings.peer_control_line_max()
     }
 
     /// Registers a connection and starts its timers.
@@ -283,6 +282,10 @@ impl Connections {
     ) -> Option<(u64, ConnKind)> {
         let conn = self.slots.get_mut(slot)?;
         let kind = conn.kind;
+        debug_assert!(
+            conn.closing.is_none() && conn.subs.is_empty(),
+            "a connection closes once, without subscriptions"
+        );
         conn.closing = Some(reason);
         self.output.mark_dirty(conn, slot);
         if conn.kind == ConnKind::Client {

@@ -5,7 +5,7 @@
 
 use crate::accounts::Accounts;
 use crate::connections::conn::Conn;
-use crate::connections::Connections;
+use crate::connections::{BlockedDelivery, Connections};
 use crate::monitoring::{Direction, Event, Totals};
 use crate::mqtt::endpoint::Arrival;
 use crate::protocol::errors::CloseReason;
@@ -37,6 +37,8 @@ pub(crate) struct Output {
     stall: bool,
     /// Messages for MQTT sessions.
     mqtt_arrivals: Vec<Arrival>,
+    /// Where the current consumer delivery was queued on a blocked link.
+    blocked_deliveries: Vec<BlockedDelivery>,
     /// Frames dropped on role links, and messages that an MQTT client could not send or receive.
     dropped: u64,
     next_report_ns: u64,
@@ -61,8 +63,21 @@ impl Output {
         }
     }
 
+    pub(super) fn is_scheduled(&self, slot: u32) -> bool {
+        self.dirty.contains(&slot)
+    }
+
     pub(crate) fn push_mqtt_arrival(&mut self, arrival: Arrival) {
         self.mqtt_arrivals.push(arrival);
+    }
+
+    #[cold]
+    pub(crate) fn record_blocked_delivery(&mut self, message: &Message<'_>, link: u32) {
+        self.blocked_deliveries.push(BlockedDelivery {
+            account: message.account,
+            subject: message.subject.into(),
+            link,
+        });
     }
 
     pub(crate) fn close_later(&mut self, slot: u32, reason: CloseReason) {
@@ -151,12 +166,43 @@ impl Connections {
         std::mem::take(&mut self.output.mqtt_arrivals)
     }
 
+    #[inline]
+    pub(crate) fn has_blocked_deliveries(&self) -> bool {
+        !self.output.blocked_deliveries.is_empty()
+    }
+
+    pub(crate) fn take_blocked_deliveries(&mut self) -> Vec<BlockedDelivery> {
+        std::mem::take(&mut self.output.blocked_deliveries)
+    }
+
+    /// Returns true if the connection is open and has more than `bytes` pending.
+    pub(crate) fn has_backlog_above(&self, slot: u32, bytes: usize) -> bool {
+        self.slots.get(slot).is_some_and(|conn| conn.closing.is_none() && conn.pending() > bytes)
+    }
+
     /// Queues bytes of the NATS protocol, which an MQTT client does not get.
     pub(crate) fn send(&mut self, slot: u32, bytes: &[u8]) {
         let Some(kind) = self.slots.get(slot).filter(|conn| conn.mqtt.is_none()).map(|conn| conn.kind) else { return };
         self.queue_output(slot, bytes);
         if self.settings.trace && !kind.is_role_link() {
             self.trace_out(slot, bytes);
+        }
+    }
+
+    /// Queues interest updates for a server or role. A line can outgrow the peer's limit through an account name, an
+    /// origin cluster or an import. Such a line is dropped, because the peer would close the connection.
+    pub(crate) fn send_interest(&mut self, slot: u32, lines: &[u8]) {
+        let Some(conn) = self.slots.get(slot) else { return };
+        let (line_max, now_ns) = (self.settings.peer_control_line_max(), conn.last_in_ns);
+        let fits = |line: &[u8]| line.len().saturating_sub(b"RS+ \r\n".len()) <= line_max;
+        if fits(lines) || conn.kind.is_role_link() {
+            return self.send(slot, lines);
+        }
+        for line in lines.split_inclusive(|&byte| byte == b'\n') {
+            match fits(line) {
+                true => self.send(slot, line),
+                false => self.report_drop(slot, "a subscription that is too long for another server", now_ns),
+            }
         }
     }
 
@@ -236,6 +282,7 @@ impl Connections {
     /// input. Call `return_output` before taking more or removing the connection.
     pub(crate) fn take_output(&mut self, slot: u32) -> Option<OutBuf> {
         let conn = self.slots.get_mut(slot)?;
+        debug_assert_eq!(conn.in_flight, 0, "a connection has one writer at a time");
         conn.in_flight = conn.out.pending();
         Some(std::mem::take(&mut conn.out))
     }
@@ -288,10 +335,18 @@ impl Connections {
 
     /// Handles a missed write deadline. Returns true if the connection stays open, which requires the retry policy and
     /// some write progress.
-    pub(super) fn retry_after_deadline(&mut self, accounts: &mut Accounts, slot: u32, now_ns: u64) -> bool {
+    pub(super) fn retry_after_deadline(
+        &mut self,
+        accounts: &mut Accounts,
+        slot: u32,
+        is_moving: bool,
+        now_ns: u64,
+    ) -> bool {
         let Some(conn) = self.slots.get_mut(slot) else { return false };
         let (text, repeated) = (conn.missed_deadline_log_line(&self.settings), conn.batch.missed_deadline().repeated);
-        if !conn.retries_writes(&self.settings) || !conn.batch.retry(conn.pending() + conn.transport_pending, now_ns) {
+        if !conn.retries_writes(&self.settings)
+            || !conn.batch.retry(conn.pending() + conn.transport_pending, is_moving, now_ns)
+        {
             return false;
         }
         conn.retry_write = true;

@@ -73,7 +73,9 @@ impl Subscriptions {
         let id = self.by_id.insert(sub);
         // Replace the placeholder now that the subscription ID is known.
         account.sublist.set(position, id);
-        conn.subs.insert(sid, id);
+        debug_assert!(conn.closing.is_none(), "a closing connection subscribes");
+        let replaced = conn.subs.insert(sid, id);
+        debug_assert!(replaced.is_none(), "a connection has two subscriptions with one sid");
     }
 
     /// Returns a subscription, and the list to add it to when it reaches its auto-unsubscribe limit.

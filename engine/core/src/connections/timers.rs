@@ -47,6 +47,28 @@ pub(crate) enum Timeout {
     StaleConnection,
 }
 
+/// When bytes last moved on the socket of a connection to another server.
+///
+/// On a slow link, PING and PONG wait behind the backlog, and one message can take longer than the ping interval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkActivity {
+    /// Time since any byte arrived, even a part of a message or of a TLS record.
+    pub since_input_ns: u64,
+    /// Time since the peer took a part of the socket's backlog, or `None` without a backlog. Other output proves nothing,
+    /// because the kernel of a hung peer takes it too.
+    pub since_backlog_moved_ns: Option<u64>,
+}
+
+impl LinkActivity {
+    fn backlog_moved_within(self, period_ns: u64) -> bool {
+        self.since_backlog_moved_ns.is_some_and(|since_ns| since_ns < period_ns)
+    }
+
+    fn moved_within(self, period_ns: u64) -> bool {
+        self.since_input_ns < period_ns || self.backlog_moved_within(period_ns)
+    }
+}
+
 impl Connections {
     pub(crate) fn next_timer_ns(&self) -> Option<u64> {
         self.timers.peek().map(|Reverse((due, _, _))| *due)
@@ -95,11 +117,19 @@ impl Connections {
         }
     }
 
-    pub(crate) fn run_conn_timers(&mut self, accounts: &mut Accounts, slot: u32, now_ns: u64) -> Option<Timeout> {
+    pub(crate) fn run_conn_timers(
+        &mut self,
+        accounts: &mut Accounts,
+        slot: u32,
+        activity: Option<LinkActivity>,
+        now_ns: u64,
+    ) -> Option<Timeout> {
         let conn = self.slots.get(slot)?;
         let deadline = conn.write_deadline_ns(&self.settings);
+        // The start of the period does not count, because the peer's kernel was still filling its buffer then.
+        let is_moving = activity.is_some_and(|activity| activity.backlog_moved_within(deadline / 2));
         if conn.batch.due_ns(deadline).is_some_and(|due| due <= now_ns)
-            && !self.retry_after_deadline(accounts, slot, now_ns)
+            && !self.retry_after_deadline(accounts, slot, is_moving, now_ns)
         {
             self.output.close_later(slot, CloseReason::SlowConsumerWriteDeadline);
             return None;
@@ -109,7 +139,7 @@ impl Connections {
             return Some(Timeout::Authentication);
         }
         if conn.ping_due_ns != 0 && conn.ping_due_ns <= now_ns {
-            if let Some(timeout) = self.handle_ping_timer(slot, now_ns) {
+            if let Some(timeout) = self.handle_ping_timer(slot, activity, now_ns) {
                 return Some(timeout);
             }
         }
@@ -122,7 +152,7 @@ impl Connections {
         None
     }
 
-    fn handle_ping_timer(&mut self, slot: u32, now_ns: u64) -> Option<Timeout> {
+    fn handle_ping_timer(&mut self, slot: u32, activity: Option<LinkActivity>, now_ns: u64) -> Option<Timeout> {
         let conn = self.slots.get_mut(slot)?;
         if let Some(endpoint) = &conn.mqtt {
             // An MQTT client does the pinging. Its packets are not read while its input is paused.
@@ -135,10 +165,12 @@ impl Connections {
         conn.ping_due_ns = now_ns + interval;
         let active = conn.last_in_ns != conn.opened_ns && now_ns.saturating_sub(conn.last_in_ns) < interval;
         let rtt_known = conn.rtt_at_ns != 0 && now_ns.saturating_sub(conn.rtt_at_ns) < RTT_AGE_MAX_NS;
-        // Ping servers even when they are active, to detect one-way failures. A hub leaves that to its leafnodes.
-        let may_skip = active && (!conn.kind.is_server() || conn.kind == ConnKind::LeafSpoke);
-        if may_skip && rtt_known && conn.pings_out == 0 {
+        // A server is pinged even when it is active: while it sends a backlog, it may hear nothing else from this one.
+        if active && !conn.kind.is_server() && rtt_known && conn.pings_out == 0 {
             return None;
+        }
+        if activity.is_some_and(|activity| activity.moved_within(interval)) {
+            conn.pings_out = 0;
         }
         if conn.pings_out + 1 > ping_max {
             return Some(Timeout::StaleConnection);

@@ -1,5 +1,6 @@
 //! Installs accounts, mappings and imports.
 
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use crate::engine::Engine;
@@ -31,23 +32,20 @@ impl Engine {
         if let Some(last) = max_id.filter(|&last| last as usize >= self.accounts.len()) {
             self.install_account(last, None);
         }
-        let changed: Vec<u32> =
-            changes.iter().map(|(account, _)| *account).filter(|_| self.conns.settings().routes).collect();
-        for &account in &changed {
-            self.recount_imported_interest(account, false);
-        }
+        let changed: BTreeSet<u32> = changes.iter().map(|(account, _)| *account).collect();
+        self.recount_imported_interest(&changed, false);
+        let services: HashSet<_> =
+            changes.iter().flat_map(|(account, imports)| imports.service_specs().map(|via| (*account, via))).collect();
+        self.services.retain_imports(|account, via| !changed.contains(&account) || services.contains(&(account, via)));
         for (account, _) in &changes {
             self.accounts.remove_imports(*account);
         }
         for (account, imports) in changes {
-            self.services.retain_imports(account, |via| imports.has_service(via));
             if !imports.is_empty() {
                 self.accounts.add_imports(&mut self.rng, account, imports);
             }
         }
-        for account in changed {
-            self.recount_imported_interest(account, true);
-        }
+        self.recount_imported_interest(&changed, true);
         self.leafnodes.resync_all(&mut self.conns, &self.accounts, &self.subs, &mut self.rng);
         self.jetstream.recheck_all_watches();
     }

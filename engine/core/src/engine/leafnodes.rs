@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::monitoring::{Event, Violation};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
-use crate::protocol::{errors, push_tail, ConnKind, Message};
+use crate::protocol::{errors, push_tail, ConnKind, GatewayReply, Message};
 use crate::subjects::mapping::Mapped;
 use crate::subjects::reserved::{is_api, may_be_stream_output, mqtt_original};
 use crate::subjects::subject;
@@ -65,9 +65,10 @@ impl Engine {
     /// Checks publish permissions. A violation closes the connection unless the peer is a hub.
     fn check_leafnode_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
+        let plain = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);
         let permitted =
-            conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_publish(subject))
-                || EXEMPT_PUB_PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
+            conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_publish(plain))
+                || EXEMPT_PUB_PREFIXES.iter().any(|prefix| plain.starts_with(prefix))
                 || conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64));
         // nats-server forwards the stored copies of MQTT messages whatever their original subject is.
         if !permitted && conn.kind == ConnKind::LeafSpoke && mqtt_original(subject).is_none() {
@@ -85,7 +86,7 @@ impl Engine {
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
         let (account_id, from_cid, from_kind, cluster) =
-            (conn.admission.account, conn.admission.cid, conn.kind, conn.cluster());
+            (conn.admission.account, conn.admission.cid, conn.kind, conn.site());
         self.conns.count_received_from_server(1, bytes);
         let Some(account) = self.accounts.get_mut(account_id) else { return };
         account.traffic.in_msgs += 1;
@@ -128,6 +129,7 @@ impl Engine {
             // one.
             is_stream_output: may_be_stream_output(p.reply) && !is_api(p.subject),
             echo: false,
+            is_imported: false,
             account: account_id,
             subject,
             reply: p.reply,

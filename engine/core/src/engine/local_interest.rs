@@ -1,5 +1,7 @@
 //! Propagates interest changes to routes, gateways and leafnodes.
 
+use std::collections::BTreeSet;
+
 use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, InterestRef, InterestSource};
 use crate::connections::Sub;
 use crate::engine::Engine;
@@ -23,6 +25,8 @@ impl Engine {
         if !propagates_to_exporters(owner.kind) {
             return;
         }
+        let owner = owner.in_exporter();
+        let source = InterestSource::from_owner(owner);
         for (exporter, remote) in self.accounts.exporter_subjects(account_id, subject) {
             if advertised {
                 self.count_interest(source, (exporter, &remote, queue), delta);
@@ -31,20 +35,27 @@ impl Engine {
         }
     }
 
-    /// Removes or adds the interest that an account's subscriptions create in its exporters. Called before and after
-    /// its imports change.
-    pub(super) fn recount_imported_interest(&mut self, account_id: u32, added: bool) {
+    /// Removes or adds the interest that the subscriptions of some accounts create in their exporters. Called before
+    /// and after their imports change.
+    pub(super) fn recount_imported_interest(&mut self, accounts: &BTreeSet<u32>, added: bool) {
+        if !self.conns.settings().routes {
+            return;
+        }
         let account_subs =
-            self.subs.iter().map(|(_, sub)| sub).filter(|sub| sub.account == account_id && !sub.draining);
+            self.subs.iter().map(|(_, sub)| sub).filter(|sub| accounts.contains(&sub.account) && !sub.draining);
         let advertised = account_subs.filter(|sub| {
-            self.is_advertised(sub.conn, account_id, &sub.subject)
+            self.is_advertised(sub.conn, sub.account, &sub.subject)
                 && self.conns.get(sub.conn).is_some_and(|conn| propagates_to_exporters(conn.kind))
         });
-        let source =
-            |sub: &Sub| InterestOwner::of(&self.conns, sub).map_or(InterestSource::Local, InterestSource::from_owner);
-        let interest: Vec<_> =
-            advertised.map(|sub| (source(sub), sub.subject.clone(), sub.queue.clone(), sub.weight.max(1))).collect();
-        for (source, subject, queue, weight) in interest {
+        let source = |sub: &Sub| {
+            InterestOwner::of(&self.conns, sub)
+                .map(InterestOwner::in_exporter)
+                .map_or(InterestSource::Local, InterestSource::from_owner)
+        };
+        let interest: Vec<_> = advertised
+            .map(|sub| (source(sub), sub.account, sub.subject.clone(), sub.queue.clone(), sub.weight.max(1)))
+            .collect();
+        for (source, account_id, subject, queue, weight) in interest {
             for (exporter, remote) in self.accounts.exporter_subjects(account_id, &subject) {
                 let delta = if added { i64::from(weight) } else { -i64::from(weight) };
                 self.count_interest(source, (exporter, &remote, queue.as_deref()), delta);

@@ -10,14 +10,15 @@
 //! [`Engine`] sequences the operations that span several parts. Each part owns its state and receives the other parts
 //! that it needs as arguments.
 //!
-//! Invariants: a subscription is in exactly one `Sublist`; a closing connection has no subscriptions; output that
-//! borrows from an input buffer is detached before that buffer is reused.
+//! [`Engine::check_invariants`] states the rules that hold between operations.
 
 mod accounts;
 mod api_requests;
 mod client_input;
 mod connections;
 mod gateways;
+mod holds;
+mod invariants;
 mod jetstream_link;
 mod leafnodes;
 mod local_interest;
@@ -34,6 +35,7 @@ mod streams;
 mod subscribe;
 mod timers;
 mod tracing;
+mod unknown_accounts;
 
 use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
@@ -41,6 +43,7 @@ use crate::collections::hash::Rng;
 use crate::connections::{Connections, RequesterCache, Subscriptions};
 use crate::monitoring::EventQueue;
 use crate::role_link::{JetStreamLink, RouterLink};
+use crate::routing::holds::Holds;
 use crate::routing::{BatchPublisher, MessageTrace, RestrictedReads, ServiceRequests};
 pub use crate::settings::Settings;
 
@@ -52,6 +55,7 @@ pub use client_input::FeedResult;
 pub struct Engine {
     conns: Connections,
     accounts: Accounts,
+    unknown_accounts: unknown_accounts::UnknownAccounts,
     subs: Subscriptions,
     routes: Routes,
     gateways: Gateways,
@@ -61,6 +65,7 @@ pub struct Engine {
     jetstream: JetStreamLink,
     /// Role link state, used in a jetstream_node.
     router: RouterLink,
+    holds: Holds,
     mqtt: mqtt::Mqtt,
     batch: BatchPublisher,
     rng: Rng,
@@ -83,6 +88,7 @@ impl Engine {
     pub fn new(settings: Settings, seed: u64) -> Self {
         Self {
             conns: Connections::new(settings, seed),
+            unknown_accounts: Default::default(),
             accounts: Accounts::new(seed),
             subs: Subscriptions::default(),
             routes: Routes::default(),
@@ -91,6 +97,7 @@ impl Engine {
             services: ServiceRequests::new(seed),
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
+            holds: Holds::default(),
             mqtt: mqtt::Mqtt::default(),
             batch: BatchPublisher::default(),
             rng: Rng::new(seed),

@@ -298,6 +298,7 @@ impl Engine {
             // Like a stream, the control plane publishes to subjects that clients choose.
             is_stream_output: true,
             echo: false,
+            is_imported: false,
             account,
             subject,
             reply,

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::errors::{self, CloseReason};
+use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
+use crate::routing::holds::SubscriptionChange;
 use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
 use crate::subjects::subject;
@@ -64,9 +66,9 @@ impl Engine {
         let Some(conn) = conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
         let Some(account_id) = account_id else {
             if !conn.defer_interest(account, origin, subject, queue) {
-                self.close_for_max_subs(slot);
+                return self.close_for_max_subs(slot);
             }
-            return;
+            return self.report_unknown_account(slot, account);
         };
         let Some(account) = accounts.get_mut(account_id) else { return };
         let key = remote_sub_key(account_id, origin, subject, queue.map(|(name, _)| name));
@@ -83,6 +85,9 @@ impl Engine {
                     self.close_for_max_subs(slot);
                     return;
                 }
+                // A leafnode's request can overtake the interest in its reply at a gateway, as a client's can.
+                let created_ns = if kind == ConnKind::LeafSpoke { conn.last_in_ns } else { 0 };
+                account.newest_sub_ns = account.newest_sub_ns.max(created_ns);
                 subs.insert(conn, account, subject, |position| Sub {
                     conn: slot,
                     account: account_id,
@@ -91,7 +96,7 @@ impl Engine {
                     weight,
                     origin,
                     draining: false,
-                    created_ns: 0,
+                    created_ns,
                     filtered: false,
                     position,
                     subject: subject.into(),
@@ -104,6 +109,11 @@ impl Engine {
         };
         self.accounts.invalidate_matches(account_id, subject);
         self.jetstream.notify_watches(&self.accounts, account_id, subject, queue.map(|(name, _)| name), true);
+        self.review_holds(
+            account_id,
+            subject,
+            SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true },
+        );
         let interest = (account_id, subject, queue.map(|(name, _)| name));
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
             self.interest_changed(slot, origin, interest, i64::from(weight) - i64::from(before));

@@ -18,7 +18,7 @@ impl Engine {
     pub(super) fn feed_server(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
         let input_len = buffer.len() - base;
         self.conns.begin_input();
-        let control_line_max = self.conns.peer_control_line_max();
+        let control_line_max = self.conns.settings().peer_control_line_max();
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else {
             return FeedResult { used: input_len, need: 1, stall: false };
         };
@@ -39,6 +39,10 @@ impl Engine {
         while at < buffer.len() {
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
                 Parsed::Frame(frame, used) => {
+                    if dialect == Dialect::Gateway && self.awaits_account(slot, &frame) {
+                        need = 0;
+                        break;
+                    }
                     if self.conns.settings().trace && dialect != Dialect::RoleLink {
                         self.conns.trace_peer(slot, &frame, buffer.get(at..at + used).unwrap_or(&[]));
                     }
@@ -75,19 +79,19 @@ impl Engine {
         let (cid, kind, leaf) = (conn.admission.cid, conn.kind, conn.kind.is_leaf());
         match frame {
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
-            Frame::Message(message) if may_be_traced(conn, &message) => {
-                self.publish_traced_from_server(slot, &message, buffer, now_ns)
-            }
-            Frame::Message(message) if leaf => self.publish_from_leafnode(slot, &message, buffer, now_ns),
-            Frame::Message(message) if kind == ConnKind::JetStream => {
-                let mut receivers = 0;
-                match self.conns.fits_route_control_line([message.account, message.subject, message.reply]) {
-                    true => receivers = self.publish_routed(slot, &message, buffer, now_ns),
-                    false => self.conns.report_drop(slot, "a message whose subject is too long for a route", now_ns),
+            Frame::Message(message) => {
+                match kind {
+                    _ if may_be_traced(conn, &message) => {
+                        self.publish_traced_from_server(slot, &message, buffer, now_ns)
+                    }
+                    _ if leaf => self.publish_from_leafnode(slot, &message, buffer, now_ns),
+                    ConnKind::JetStream => self.publish_stream_output(slot, &message, buffer, now_ns),
+                    _ => drop(self.publish_routed(slot, &message, buffer, now_ns)),
                 }
-                self.jetstream.record_delivery(&mut self.conns, message.reply, receivers);
+                if self.conns.has_blocked_deliveries() {
+                    self.hold_destination(slot, &message, now_ns);
+                }
             }
-            Frame::Message(message) => drop(self.publish_routed(slot, &message, buffer, now_ns)),
             Frame::Control(line) if line.starts_with(CONTROL_PREFIX) => self.handle_trace_control(slot, line, now_ns),
             Frame::Control(line) if kind == ConnKind::JetStream => {
                 if let Some(draining) = self.jetstream.handle_control(&mut self.conns, slot, line, now_ns) {
@@ -147,6 +151,16 @@ impl Engine {
             }
             Frame::Connect(_) | Frame::Account { .. } | Frame::Ignored => {}
         }
+    }
+
+    #[inline]
+    fn publish_stream_output(&mut self, slot: u32, message: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
+        let mut receivers = 0;
+        match self.conns.fits_route_control_line([message.account, message.subject, message.reply]) {
+            true => receivers = self.publish_routed(slot, message, buffer, now_ns),
+            false => self.conns.report_drop(slot, "a message whose subject is too long for a route", now_ns),
+        }
+        self.jetstream.record_delivery(&mut self.conns, message.reply, receivers);
     }
 
     /// Resumes input after the control plane has handled a peer's INFO or `-ERR`.
@@ -211,6 +225,7 @@ impl Engine {
             queue_filter: Some(p.queues),
             is_stream_output: false,
             echo: false,
+            is_imported: false,
             account,
             subject: p.subject,
             reply: p.reply,

@@ -1,8 +1,10 @@
 //! SUB and UNSUB handling.
 
+use crate::collections::hash::BytesMap;
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::errors::{self, CloseReason};
+use crate::routing::holds::SubscriptionChange;
 use crate::subjects::reserved::THROTTLE_QUEUE;
 use crate::subjects::subject;
 
@@ -70,6 +72,11 @@ impl Engine {
         account.newest_sub_ns = created_ns;
         self.accounts.invalidate_matches(account_id, subject);
         self.jetstream.notify_watches(&self.accounts, account_id, subject, queue, true);
+        self.review_holds(
+            account_id,
+            subject,
+            SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true },
+        );
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
             self.interest_changed(slot, None, (account_id, subject, queue), 1);
         }
@@ -117,6 +124,8 @@ impl Engine {
         let Some(sub) = self.subs.remove(&mut self.conns, &mut self.accounts, sub_id) else { return };
         self.accounts.invalidate_matches(sub.account, &sub.subject);
         self.jetstream.notify_watches(&self.accounts, sub.account, &sub.subject, sub.queue.as_deref(), false);
+        let change = SubscriptionChange { conn: sub.conn, is_queue: sub.queue.is_some(), is_added: false };
+        self.review_holds(sub.account, &sub.subject, change);
         if !sub.draining && (self.conns.settings().routes || !self.leafnodes.is_empty()) {
             let delta = -i64::from(sub.weight.max(1));
             self.interest_changed(sub.conn, sub.origin, (sub.account, &sub.subject, sub.queue.as_deref()), delta);
@@ -135,7 +144,9 @@ impl Engine {
     /// Removes all of a connection's subscriptions and returns their count.
     pub(super) fn drop_subs(&mut self, slot: u32) -> u32 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };
-        let subs = std::mem::take(&mut conn.subs);
+        // A default map would lose the hash seed.
+        let empty = BytesMap::with_hasher(conn.subs.hasher().clone());
+        let subs = std::mem::replace(&mut conn.subs, empty);
         for &sub_id in subs.values() {
             self.remove_sub(sub_id);
         }

@@ -1,6 +1,6 @@
 //! Runs the timers of all parts.
 
-use crate::connections::{Timeout, TimeoutOverrides};
+use crate::connections::{LinkActivity, Timeout, TimeoutOverrides};
 use crate::engine::Engine;
 use crate::protocol::errors::{self, CloseReason};
 
@@ -13,6 +13,7 @@ impl Engine {
             self.conns.next_trim_ns(),
             self.jetstream.next_due_ns(),
             self.router.next_due_ns(),
+            self.holds.next_due_ns(),
             self.next_mqtt_due_ns(),
         ]
         .into_iter()
@@ -22,10 +23,16 @@ impl Engine {
 
     /// Runs all timers that are due at `now_ns`.
     pub fn tick(&mut self, now_ns: u64) {
+        self.tick_with_sockets(now_ns, |_| None)
+    }
+
+    /// Like `tick`, but keeps slow links open. `activity_of` describes the socket in a slot.
+    pub fn tick_with_sockets(&mut self, now_ns: u64, activity_of: impl Fn(u32) -> Option<LinkActivity>) {
         self.services.report_expired_requests(&mut self.conns, now_ns);
         self.conns.trim_buffer_pool(now_ns);
         while let Some(slot) = self.conns.pop_due_timer(now_ns) {
-            match self.conns.run_conn_timers(&mut self.accounts, slot, now_ns) {
+            let activity = self.conns.get(slot).filter(|conn| conn.kind.is_server()).and_then(|_| activity_of(slot));
+            match self.conns.run_conn_timers(&mut self.accounts, slot, activity, now_ns) {
                 Some(Timeout::Authentication) => {
                     let text = errors::AUTHENTICATION_TIMEOUT;
                     self.close_now(slot, CloseReason::AuthenticationTimeout, Some(text), "authentication timeout");
@@ -42,6 +49,7 @@ impl Engine {
         self.jetstream.expire_probes(now_ns);
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);
+        self.tick_holds(now_ns);
     }
 
     /// Replaces a connection's ping interval and overrides, and reschedules its timer.

@@ -7,7 +7,7 @@
 const HEADER_BYTES_MAX: usize = 4096;
 
 /// Selects the requests to track.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Sampling {
     /// This percentage of requests, plus those sampled by their tracing headers.
     Percent(u8),
@@ -16,7 +16,7 @@ pub enum Sampling {
 }
 
 /// The latency tracking configuration of a service export.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct LatencySpec {
     /// Subject for latency metrics, in the exporting account.
     pub results: Vec<u8>,

@@ -27,7 +27,7 @@ use crate::subjects::mapping::{Transform, TransformError};
 use crate::subjects::subject;
 
 /// The response type of a service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ResponseType {
     /// One response per request.
     Singleton,
@@ -49,7 +49,7 @@ pub struct StreamImportSpec {
 }
 
 /// The configuration of a service import.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ServiceImportSpec {
     /// ID of the exporting account.
     pub exporter: u32,
@@ -181,9 +181,9 @@ impl Imports {
         Some(remote)
     }
 
-    /// Returns true if an identical service import exists.
-    pub(crate) fn has_service(&self, spec: &ServiceImportSpec) -> bool {
-        self.services.iter().any(|service| service.spec == *spec)
+    /// Returns the configuration of each service import.
+    pub(crate) fn service_specs(&self) -> impl Iterator<Item = &ServiceImportSpec> {
+        self.services.iter().map(|service| &service.spec)
     }
 }
 

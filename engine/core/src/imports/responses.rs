@@ -266,13 +266,12 @@ impl ResponseTable {
         self.close(ResponseId { slot, serial })
     }
 
-    /// Drops the account's pending requests whose import does not satisfy `keep`.
-    pub fn retain_imports(&mut self, account: u32, keep: impl Fn(&ServiceImportSpec) -> bool) {
+    /// Drops the pending requests whose importing account and import do not satisfy `keep`.
+    pub fn retain_imports(&mut self, keep: impl Fn(u32, &ServiceImportSpec) -> bool) {
         let removed: Vec<ResponseId> = self
             .open
             .iter()
-            .filter(|(_, open)| open.response.account == account)
-            .filter(|(_, open)| open.response.import.as_ref().is_some_and(|import| !keep(import)))
+            .filter(|(_, open)| open.response.import.as_ref().is_some_and(|via| !keep(open.response.account, via)))
             .map(|(slot, open)| ResponseId { slot, serial: open.serial })
             .collect();
         for id in removed {

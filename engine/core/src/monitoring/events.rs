@@ -210,6 +210,13 @@ pub enum Event {
         /// The auto-unsubscribe limit.
         max: u64,
     },
+    /// Another server uses an account that is not registered. Requires `Settings::resolves_accounts`.
+    UnknownAccount {
+        /// The account's public key.
+        name: Box<[u8]>,
+        /// The gateway whose input is paused until `resume_peer`, because its next message is in this account.
+        paused_cid: Option<u64>,
+    },
     /// Interest changed in a subject that the control plane watches.
     Interest {
         /// Watch ID.
@@ -261,6 +268,7 @@ impl Event {
             | Self::Admitted { .. }
             | Self::Accepted { .. }
             | Self::Interest { .. }
+            | Self::UnknownAccount { .. }
             | Self::Mqtt { .. }
             | Self::Closed { .. } => 0,
         }
@@ -363,7 +371,9 @@ impl EventQueue {
                 self.punts += 1;
                 self.reliable.push_back(event);
             }
-            Event::Admitted { .. } | Event::Interest { .. } | Event::Mqtt { .. } => self.reliable.push_back(event),
+            Event::Admitted { .. } | Event::Interest { .. } | Event::UnknownAccount { .. } | Event::Mqtt { .. } => {
+                self.reliable.push_back(event)
+            }
             _ if self.droppable.len() + self.backlogged >= self.droppable_max
                 || self.droppable_bytes >= self.droppable_bytes_max =>
             {

@@ -5,6 +5,9 @@
 
 use crate::protocol::quote::push_quoted;
 
+/// The server failed while it handled this connection. Its log has the traceback. Closes: Internal Error.
+pub const INTERNAL_ERROR: &str = "Internal Error";
+
 /// An unknown operation, or a payload not followed by CRLF. Closes: Protocol Violation.
 pub const UNKNOWN_PROTOCOL_OPERATION: &str = "Unknown Protocol Operation";
 
@@ -102,6 +105,7 @@ pub const VIOLATION_TOO_MANY_TOKENS: &str = ", too many tokens";
 /// Returns the close reason for an error message, or `None` if the connection stays open.
 pub fn close_reason(text: &str) -> Option<CloseReason> {
     Some(match text {
+        INTERNAL_ERROR => CloseReason::InternalError,
         UNKNOWN_PROTOCOL_OPERATION => CloseReason::ProtocolViolation,
         AUTHORIZATION_VIOLATION => CloseReason::AuthenticationFailure,
         AUTHENTICATION_TIMEOUT => CloseReason::AuthenticationTimeout,
@@ -201,11 +205,13 @@ pub enum CloseReason {
     ProxyRequired = 37,
     /// `MQTT Storage Failure`
     MqttStorageFailure = 38,
+    /// `Internal Error`
+    InternalError = 39,
 }
 
 impl CloseReason {
     /// All reasons, ordered by code.
-    pub const ALL: [CloseReason; 38] = [
+    pub const ALL: [CloseReason; 39] = [
         CloseReason::ClientClosed,
         CloseReason::AuthenticationTimeout,
         CloseReason::AuthenticationFailure,
@@ -244,6 +250,7 @@ impl CloseReason {
         CloseReason::ProxyNotTrusted,
         CloseReason::ProxyRequired,
         CloseReason::MqttStorageFailure,
+        CloseReason::InternalError,
     ];
 
     /// Returns the description used in monitoring and WebSocket close frames.
@@ -287,6 +294,7 @@ impl CloseReason {
             CloseReason::ProxyNotTrusted => "Proxy Not Trusted",
             CloseReason::ProxyRequired => "Proxy Required",
             CloseReason::MqttStorageFailure => "MQTT Storage Failure",
+            CloseReason::InternalError => "Internal Error",
         }
     }
 
@@ -329,7 +337,8 @@ impl CloseReason {
             | CloseReason::Kicked
             | CloseReason::ProxyNotTrusted
             | CloseReason::ProxyRequired
-            | CloseReason::MqttStorageFailure => 1011,
+            | CloseReason::MqttStorageFailure
+            | CloseReason::InternalError => 1011,
             CloseReason::TlsHandshakeFailure => 1015,
         }
     }

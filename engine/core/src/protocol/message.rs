@@ -8,11 +8,13 @@ pub(crate) struct Message<'a> {
     pub from: u32,
     pub from_cid: u64,
     pub from_kind: ConnKind,
-    /// Cluster ID of the originating leafnode; 0 if there is none.
+    /// `Conn::site` of the originating leafnode connection; 0 if there is none.
     pub cluster: u32,
     /// Queue groups listed by the sending server. `None` delivers to all groups.
     pub queue_filter: Option<&'a [u8]>,
     pub echo: bool,
+    /// A service import has brought the message into `account` on this server.
+    pub is_imported: bool,
     /// The message may be stream output, so it must not be executed as a JetStream API request.
     pub is_stream_output: bool,
     pub account: u32,
@@ -43,6 +45,7 @@ impl<'a> Message<'a> {
             queue_filter: None,
             is_stream_output: false,
             echo: true,
+            is_imported: false,
             account,
             subject,
             reply: &[],

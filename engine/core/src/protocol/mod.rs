@@ -6,6 +6,7 @@ pub mod connect;
 mod connect_options;
 pub mod errors;
 mod gateway_reply;
+pub mod hold;
 mod message;
 pub(crate) mod quote;
 pub mod requester_header;

@@ -29,7 +29,7 @@ pub(super) enum Control<'a> {
     Interest { id: u64, interested: bool },
     /// From the router: a probed inbox has no interest.
     Gone { id: u64, subject: &'a [u8] },
-    /// From the router: a route cannot keep up with this stream's deliveries, or has caught up.
+    /// From the router: this stream's deliveries are about to overflow a route, or no longer are.
     Pause { group: u32, paused: bool },
 }
 

@@ -17,5 +17,5 @@ pub(crate) mod watches;
 
 pub(crate) use jetstream_side::RouterLink;
 pub use jetstream_side::CONTROL_PLANE_WATCH;
-pub(crate) use router_side::{JetStreamLink, LINK_BACKLOG_BYTES, ROUTE_BACKLOG_BYTES};
+pub(crate) use router_side::{overflow_bytes, JetStreamLink, LINK_BACKLOG_BYTES};
 pub use router_side::{Throttled, THROTTLED_READ_BYTES};

@@ -3,20 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::accounts::Accounts;
-use crate::connections::Connections;
+use crate::connections::{Connections, BLOCKED_BYTES, LINK_PENDING_MAX};
 use crate::protocol::{ConnKind, GatewayReply, Message};
 use crate::role_link::control::{group_of, Address, Control};
 use crate::role_link::watches::{Destination, Key, Watch, Watches};
+use crate::settings::Settings;
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 
 /// With more than this pending on a role link, the publishers that feed it are throttled.
 pub(crate) const LINK_BACKLOG_BYTES: usize = 4 << 20;
-/// With more than this pending on a route, the streams that deliver over it are paused.
-pub(crate) const ROUTE_BACKLOG_BYTES: usize = 16 << 20;
 /// A throttled publisher is paused after this many bytes.
 pub const THROTTLED_READ_BYTES: usize = 64 << 10;
 /// How long a probe lasts. The jetstream_node renews it sooner.
 const PROBE_NS: u64 = 8_000_000_000;
+
+/// Returns the backlog from which a route is halfway to being closed. Each held destination has added a little, so
+/// many of them can get it there. A stream that then still delivers over it is paused as a whole.
+pub(crate) fn overflow_bytes(settings: &Settings) -> usize {
+    (LINK_PENDING_MAX.min(settings.pending_total_max) / 2).max(BLOCKED_BYTES)
+}
 
 /// Input from one connection that was sent to backlogged streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,8 +56,8 @@ pub(crate) struct JetStreamLink {
     slot: Option<u32>,
     next_delivery: u64,
     watches: Watches,
-    /// Backlogged routes that the current delivery was queued on.
-    slow_routes: Vec<u32>,
+    /// Routes above `overflow_bytes` that the current delivery was queued on.
+    overflowing: Vec<u32>,
     /// Paused streams, each with the routes that it waits for.
     paused: BTreeMap<u32, BTreeSet<u32>>,
     /// Role links with a backlog.
@@ -72,8 +77,8 @@ impl JetStreamLink {
         self.backlogged.insert(link);
     }
 
-    pub(crate) fn record_slow_route(&mut self, route: u32) {
-        self.slow_routes.push(route);
+    pub(crate) fn record_overflow(&mut self, route: u32) {
+        self.overflowing.push(route);
     }
 
     pub(crate) fn recheck_all_watches(&mut self) {
@@ -166,7 +171,7 @@ impl JetStreamLink {
         if receivers == 0 {
             self.send_to_jetstream(conns, Control::Undelivered { id });
         }
-        while let Some(route) = self.slow_routes.pop() {
+        while let Some(route) = self.overflowing.pop() {
             let routes = self.paused.entry(group_of(id)).or_default();
             if routes.insert(route) && routes.len() == 1 {
                 self.send_to_jetstream(conns, Control::Pause { group: group_of(id), paused: true });
@@ -232,15 +237,13 @@ impl JetStreamLink {
         if self.backlogged.is_empty() && self.paused.is_empty() {
             return;
         }
-        let exceeds = |slot: u32, bytes: usize| {
-            conns.get(slot).is_some_and(|conn| conn.closing.is_none() && conn.pending() > bytes / 2)
-        };
+        let exceeds = |slot: u32, bytes: usize| conns.has_backlog_above(slot, bytes / 2);
         let before = self.backlogged.len();
         self.backlogged.retain(|&slot| exceeds(slot, LINK_BACKLOG_BYTES));
         self.released |= self.backlogged.len() < before;
         let mut resumed = Vec::new();
         self.paused.retain(|&group, routes| {
-            routes.retain(|&slot| exceeds(slot, ROUTE_BACKLOG_BYTES));
+            routes.retain(|&slot| exceeds(slot, overflow_bytes(conns.settings())));
             resumed.extend(routes.is_empty().then_some(group));
             !routes.is_empty()
         });

@@ -47,6 +47,11 @@ impl<'a> ConsumerDelivery<'a> {
     }
 }
 
+/// Returns the ack subject in the reply subject of a delivery.
+pub(crate) fn ack_subject(reply: &[u8]) -> &[u8] {
+    split(reply).map_or(reply, |(ack, _)| ack)
+}
+
 /// Splits a reply subject into the ack subject and the stored subject.
 fn split(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     if !reply.starts_with(ACK_PREFIX) {

@@ -1,11 +1,41 @@
 //! Forwarding rules by source and destination connection.
 
 use crate::connections::Conn;
-use crate::protocol::{ConnKind, Message};
+use crate::protocol::{ConnKind, GatewayReply, Message};
+use crate::subjects::reserved::THROTTLE_QUEUE;
 use crate::subjects::sublist::PeerTarget;
 
 /// The tiers tried after `QueueTier::Cluster`, in order.
 pub(crate) const FALLBACK_TIERS: [QueueTier; 3] = [QueueTier::Leafnode, QueueTier::SecondHop, QueueTier::Gateway];
+
+/// Listed with the queue groups once for each time that a natsfleet router has passed a routed message on to another,
+/// because none of its own members took it. No member of a queue group can have this name.
+pub(crate) const REROUTED: &[u8] = THROTTLE_QUEUE;
+/// Ends the way of a message that the members on all servers are denied to receive.
+pub(crate) const REROUTES_MAX: usize = 16;
+
+/// Returns how often a message has been rerouted. Plain subscribers have got such a message from its first server.
+#[inline]
+pub(crate) fn reroutes(message: &Message<'_>) -> usize {
+    match message.queue_filter {
+        Some(queues)
+            if queues.len() > REROUTED.len() && matches!(message.from_kind, ConnKind::Route | ConnKind::Sibling) =>
+        {
+            queues.split(|&byte| byte == b' ').filter(|name| *name == REROUTED).count()
+        }
+        _ => 0,
+    }
+}
+
+/// Returns the number of [`REROUTED`] marks on a message that is forwarded to `conn` for its queue groups.
+pub(crate) fn marks_for(message: &Message<'_>, conn: &Conn) -> usize {
+    let reads_marks = conn.kind == ConnKind::Sibling || (conn.kind == ConnKind::Route && conn.admission.natsfleet);
+    if reads_marks {
+        reroutes(message) + usize::from(message.from_kind == conn.kind)
+    } else {
+        0
+    }
+}
 
 /// Preference order of remote queue group members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,15 +77,25 @@ pub(crate) fn queue_tier(from: ConnKind, to: ConnKind, reply: bool) -> Option<Qu
     }
 }
 
-/// Returns true if a message may be forwarded to `peer`. It is never sent back to its sender or origin cluster, and
-/// leafnode permissions must allow the subject in `prefix`.
+/// Returns true if a message may be forwarded to `peer`. Unless it is rerouted, it is not sent back to its sender or
+/// origin cluster. Leafnode permissions must allow the subject in `prefix`.
 pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget, prefix: &[u8]) -> bool {
     // The JetStream link does get its own messages, because one stream may store another's output.
-    let is_echo = peer.conn == message.from && peer.kind != ConnKind::JetStream;
-    if conn.closing.is_some() || is_echo || (peer.cluster != 0 && peer.cluster == message.cluster) {
+    let is_echo = peer.conn == message.from && peer.kind != ConnKind::JetStream && marks_for(message, conn) == 0;
+    if conn.closing.is_some() || is_echo || (peer.kind.is_leaf() && returns_to_origin(conn, message, peer)) {
         return false;
     }
     is_permitted(conn, prefix)
+}
+
+/// Whether a leafnode connection leads back to the cluster that a message came from.
+fn returns_to_origin(conn: &Conn, message: &Message<'_>, peer: &PeerTarget) -> bool {
+    if conn.admission.account == message.account && !message.is_imported {
+        return peer.cluster != 0 && peer.cluster == message.cluster;
+    }
+    // An import makes the message new to its origin. Only a hub sends it back, or imports on both sides could pass it to
+    // and fro.
+    message.from_kind == ConnKind::LeafHub && peer.kind == ConnKind::LeafHub && conn.site() == message.cluster
 }
 
 /// Returns false if leafnode permissions deny the subject in `prefix`.
@@ -63,6 +103,7 @@ pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget,
 pub(crate) fn is_permitted(conn: &Conn, prefix: &[u8]) -> bool {
     let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| conn.kind.is_leaf()) else { return true };
     let subject = prefix.get(b"LMSG ".len()..prefix.len().saturating_sub(1)).unwrap_or(&[]);
+    let subject = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);
     permissions.leafnode_can_receive(subject) || subject.starts_with(b"_R_.")
 }
 

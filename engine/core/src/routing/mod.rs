@@ -3,13 +3,14 @@
 mod consumer_delivery;
 mod dispatcher;
 mod forwarding_rules;
+pub(crate) mod holds;
 mod matcher;
 mod message_trace;
 mod publish_batch;
 mod restricted_reads;
 mod service_requests;
 
-pub(crate) use consumer_delivery::ConsumerDelivery;
+pub(crate) use consumer_delivery::{ack_subject, ConsumerDelivery};
 pub(crate) use dispatcher::Dispatcher;
 pub(crate) use matcher::Matcher;
 pub(crate) use message_trace::MessageTrace;

@@ -60,6 +60,7 @@ impl BatchPublisher {
         self.try_publish(conns, accounts, subs, slot, (buffer, at), limits).unwrap_or(at)
     }
 
+    #[inline]
     fn try_publish(
         &mut self,
         conns: &mut Connections,

@@ -81,8 +81,8 @@ impl ServiceRequests {
         self.responses.match_response(account, subject, bytes, now_ns)
     }
 
-    pub fn retain_imports(&mut self, account: u32, keep: impl Fn(&ServiceImportSpec) -> bool) {
-        self.responses.retain_imports(account, keep)
+    pub fn retain_imports(&mut self, keep: impl Fn(u32, &ServiceImportSpec) -> bool) {
+        self.responses.retain_imports(keep)
     }
 
     pub fn take_new_prefix(&mut self) -> Option<(u32, Box<[u8]>)> {

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use crate::invariants::{require, Checked};
 use crate::transport::buffer_pool::{BufferPool, PooledBuffer};
 
 /// Parts of at least this size are borrowed from the input instead of copied.
@@ -101,6 +102,20 @@ impl OutBuf {
         !self.borrowed.is_empty()
     }
 
+    /// Checks the counters against the data.
+    pub fn check_invariants(&self) -> Checked {
+        let (stored, allocated) = self.backlog.as_deref().map_or((0, 0), |backlog| {
+            let stored = backlog.blocks.iter().map(Vec::len).sum::<usize>().wrapping_sub(backlog.head);
+            (stored, backlog.blocks.iter().map(Vec::capacity).sum::<usize>() + self.bytes.capacity())
+        });
+        require(stored == self.backlog_bytes, "an output buffer counts its backlog")?;
+        require(self.backlog.is_none() || allocated == self.allocated_bytes(), "an output buffer counts its memory")?;
+        let borrowed: usize = self.borrowed.iter().map(|range| range.len).sum();
+        require(borrowed == self.borrowed_bytes, "an output buffer counts the bytes that it references")?;
+        let positions = self.borrowed.iter().map(|range| range.after).chain([self.bytes.len()]);
+        require([self.head].into_iter().chain(positions).is_sorted(), "references lie in order in the unwritten output")
+    }
+
     /// Appends a copy of `part`.
     #[inline]
     pub fn push(&mut self, part: &[u8]) {
@@ -188,6 +203,10 @@ impl OutBuf {
     ///
     /// The cost depends on the recently added data, not on the size of the backlog.
     pub fn detach(&mut self, input: &[u8], pool: &mut BufferPool) {
+        debug_assert!(
+            self.borrowed.iter().all(|range| range.from + range.len <= input.len()),
+            "output references another read buffer"
+        );
         if self.is_empty() {
             return;
         }
@@ -239,6 +258,7 @@ impl OutBuf {
 
     /// Prepends `older`, which must not contain borrowed data. `input` is the current input buffer.
     pub fn prepend(&mut self, mut older: OutBuf, input: &[u8], pool: &mut BufferPool) {
+        debug_assert!(!older.has_borrowed(), "output that a writer returns still references a read buffer");
         if older.is_empty() {
             if self.is_unallocated() {
                 self.adopt_buffers(older.take_buffers());

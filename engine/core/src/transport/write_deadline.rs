@@ -89,8 +89,10 @@ impl WriteBatch {
     }
 
     /// Starts a new batch of `pending` bytes after a missed deadline. Returns false if the old batch made no progress.
-    pub(crate) fn retry(&mut self, pending: usize, now_ns: u64) -> bool {
-        let progressed = self.written > 0;
+    ///
+    /// It counts as progress if the socket `is_moving`: on a slow link, a large buffer takes long to become writable again.
+    pub(crate) fn retry(&mut self, pending: usize, is_moving: bool, now_ns: u64) -> bool {
+        let progressed = self.written > 0 || is_moving;
         if progressed {
             *self = Self { late: true, ..Self::new(pending, 0, now_ns) };
         }
@@ -137,9 +139,9 @@ mod tests {
         batch.end_flush(90, SECOND);
         let text = batch.missed_deadline().log_line("1s");
         assert_eq!(text, "Slow Consumer Detected: WriteDeadline of 1s exceeded with 1 chunks of 100 total bytes.");
-        assert!(batch.retry(200_000, SECOND * 2));
+        assert!(batch.retry(200_000, false, SECOND * 2));
         assert_eq!(batch.missed_deadline(), MissedDeadline { repeated: true, bytes: 200_000 });
-        assert!(!batch.retry(200_000, SECOND * 3), "the batch made no progress");
+        assert!(!batch.retry(200_000, false, SECOND * 3), "the batch made no progress");
         batch.record_written(200_000);
         let text = batch.end_flush(0, SECOND * 2 + SECOND / 4).unwrap();
         assert_eq!(text, "Slow Consumer Recovered: Flush took 0.250s with 4 chunks of 200000 total bytes.");

@@ -3,6 +3,7 @@
 
 mod explain;
 mod gateways;
+mod holds;
 mod interest_query;
 mod leafnodes;
 mod publish_batch;

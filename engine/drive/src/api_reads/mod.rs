@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use natsfleet_core::monitoring::Backlog;
 use natsfleet_core::role_link::api_gate::ReadOutcome;
 use natsfleet_core::role_link::stream_input::records;
+use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::AuditEncoder;
 use serde::Deserialize;
 
@@ -23,6 +24,7 @@ use crate::exchange::Exchange;
 use crate::sys::lock;
 
 /// How long a read waits for the entries that were proposed before it, such as the client's own publishes and acks.
+/// A message get that Raft has not confirmed by then goes to the control plane.
 const BARRIER_NS: u64 = 50_000_000;
 /// An account's reads wait after this much output, until less than that is on its way to the router.
 const OUTPUT_BYTES: usize = 128 << 10;
@@ -67,6 +69,8 @@ struct WaitingRead {
     is_info: bool,
     /// The last entry of the stream's group when the read arrived.
     barrier: u64,
+    /// A message get is answered only after Raft has confirmed this. The default ticket is always confirmed.
+    ticket: ReadTicket,
     deadline_ns: u64,
 }
 
@@ -142,7 +146,8 @@ impl ApiReads {
             let mut record = Vec::with_capacity(request.bytes());
             request.push(&mut record);
             queue.infos += usize::from(is_info);
-            queue.reads.push_back(WaitingRead { record: record.into(), is_info, barrier: u64::MAX, deadline_ns });
+            let (record, ticket) = (record.into(), ReadTicket::default());
+            queue.reads.push_back(WaitingRead { record, is_info, barrier: u64::MAX, ticket, deadline_ns });
         }
     }
 
@@ -163,7 +168,7 @@ impl ApiReads {
         }
         let mut queues = std::mem::take(&mut self.queues);
         queues.retain(|&account, queue| {
-            self.set_barriers(&ctx, account, queue, now_ns);
+            self.set_barriers(&mut ctx, account, queue, now_ns);
             let due_ns = self.serve(&mut ctx, account, queue, now_ns);
             self.due_ns = self.due_ns.into_iter().chain(due_ns).min();
             !queue.reads.is_empty()
@@ -176,12 +181,15 @@ impl ApiReads {
         self.due_ns
     }
 
-    fn set_barriers(&self, ctx: &ReadContext<'_>, account: u32, queue: &mut AccountQueue, now_ns: u64) {
+    fn set_barriers(&self, ctx: &mut ReadContext<'_>, account: u32, queue: &mut AccountQueue, now_ns: u64) {
         for waiting in queue.reads.iter_mut().rev().take_while(|waiting| waiting.barrier == u64::MAX) {
             let request = records(&waiting.record).next();
             let read = request.and_then(|request| GrantedRead::find(&self.grants, ctx, account, request));
-            let last = read.and_then(|read| ctx.raft.status(read.grant.group, now_ns)).map(|status| status.last);
-            waiting.barrier = last.unwrap_or(0);
+            let group = read.map(|read| read.grant.group);
+            waiting.barrier = group.and_then(|group| ctx.raft.status(group, now_ns)).map_or(0, |status| status.last);
+            if !waiting.is_info {
+                waiting.ticket = group.and_then(|group| ctx.raft.request_read(group)).unwrap_or_default();
+            }
         }
     }
 
@@ -197,9 +205,13 @@ impl ApiReads {
             let Some(request) = records(&waiting.record).next() else { break None };
             let read = GrantedRead::find(&self.grants, ctx, account, request);
             let status = read.as_ref().and_then(|read| ctx.raft.status(read.grant.group, now_ns));
-            if status.as_ref().is_some_and(|status| status.commit < waiting.barrier) && now_ns < waiting.deadline_ns {
+            let is_confirmed = waiting.ticket == ReadTicket::default()
+                || read.as_ref().is_none_or(|read| waiting.ticket <= ctx.raft.poll_reads(read.grant.group, now_ns));
+            let is_behind = status.as_ref().is_some_and(|status| status.commit < waiting.barrier);
+            if (is_behind || !is_confirmed) && now_ns < waiting.deadline_ns {
                 break Some(waiting.deadline_ns);
             }
+            let read = read.filter(|_| is_confirmed);
             match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref(), wall_ns)) {
                 Some(bytes) => {
                     *output += bytes;

@@ -16,7 +16,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// The parts of the worker that a read depends on.
 pub(crate) struct ReadContext<'a> {
-    pub raft: &'a Raft,
+    pub raft: &'a mut Raft,
     pub replicas: &'a mut Replicas,
     pub transfers: &'a LeaderTransfers,
 }

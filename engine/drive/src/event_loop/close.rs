@@ -88,6 +88,12 @@ impl EventLoop {
         self.update_poll_interest(slot);
     }
 
+    /// Returns true if the connection is gone or its peer has hung up, which reading does not notice while input is paused.
+    pub fn has_hung_up(&mut self, cid: u64) -> bool {
+        let io = self.engine().slot_of(cid).and_then(|slot| self.socket(slot));
+        io.is_none_or(|io| crate::sys::has_hung_up(io.raw_fd()))
+    }
+
     /// Closes a connection after a write error. If the peer sent input and then disconnected, the close reason is the
     /// one that a read would have produced.
     pub(super) fn write_failed(&mut self, slot: u32, error: &io::Error) {

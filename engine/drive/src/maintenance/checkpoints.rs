@@ -48,6 +48,8 @@ pub(crate) struct Checkpoints {
     queued: BTreeSet<u32>,
     /// Groups whose checkpoint is being written.
     running: BTreeMap<u32, Rounds>,
+    /// Streams whose checkpoint failed and is tried again.
+    failed: BTreeSet<u32>,
     /// Streams whose files still hold removed messages.
     with_garbage: BTreeSet<u32>,
     /// The last entry that erased a message, by group, while the WAL still needs it.
@@ -73,6 +75,7 @@ impl Checkpoints {
         Self {
             queued: BTreeSet::new(),
             running: BTreeMap::new(),
+            failed: BTreeSet::new(),
             with_garbage: BTreeSet::new(),
             erased: BTreeMap::new(),
             marker,
@@ -183,6 +186,10 @@ impl Checkpoints {
             let outcome = replica.on_checkpoint_written(written);
             self.handle_outcome(raft, replica, outcome);
         }
+        if replicas.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
+            // Compaction or compression has found damage.
+            replicas.process_effects(group);
+        }
         if rounds == Rounds::Two {
             self.start(raft, replicas, group, Rounds::One);
         }
@@ -199,8 +206,12 @@ impl Checkpoints {
     }
 
     /// After a checkpoint, the WAL needs only the entries after the previous one.
-    fn handle_outcome(&self, raft: &mut Raft, replica: &Replica, outcome: CheckpointOutcome) {
+    fn handle_outcome(&mut self, raft: &mut Raft, replica: &Replica, outcome: CheckpointOutcome) {
         let setup = replica.stream().setup();
+        if replica.must_retry_checkpoint() {
+            self.failed.insert(setup.group);
+            self.has_work = true;
+        }
         match outcome {
             CheckpointOutcome::Written { released_to } => {
                 raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns())
@@ -260,6 +271,7 @@ impl Checkpoints {
                     .is_some_and(|replica| replica.stream().garbage_bytes() * 4 > replica.stream().bytes())
         };
         self.queued.extend(self.with_garbage.iter().filter(should_reclaim));
+        self.queued.append(&mut self.failed);
 
         let erasing = self.erased.len();
         self.erased.retain(|&group, index| raft.status(group, now_ns).is_some_and(|view| view.compacted < *index));

@@ -12,7 +12,7 @@ use crate::storage::wal::{Raft, WalSize};
 const MIB: u64 = 1 << 20;
 /// Per-stream overhead used in WAL sizing, because each eviction costs the stream a checkpoint.
 const STREAM_BYTES: u64 = 64 << 10;
-/// Measurement interval while the thread is awake or the disk is full.
+/// Measurement interval while the thread is awake or a failure lasts.
 const MEASURE_NS: u64 = 100_000_000;
 /// A message is written to the WAL and to a block.
 const WRITE_AMPLIFICATION: u64 = 2;
@@ -25,17 +25,19 @@ pub(crate) struct DiskSpace {
     /// Bytes that were admitted and are not on disk yet.
     admitted: u64,
     due_ns: u64,
+    /// The failure that the control plane knows of.
+    reported: String,
     clock: Clock,
     events: Arc<EventQueue>,
 }
 
 impl DiskSpace {
     pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { is_full: false, credit: 0, admitted: 0, due_ns: 0, clock, events }
+        Self { is_full: false, credit: 0, admitted: 0, due_ns: 0, reported: String::new(), clock, events }
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.is_full.then_some(self.due_ns)
+        (!self.reported.is_empty()).then_some(self.due_ns)
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -76,6 +78,8 @@ impl DiskSpace {
         self.credit = self.credit.saturating_sub(replicated);
         if self.clock.elapsed_ns() >= self.due_ns || (replicated > 0 && self.credit == 0) {
             self.measure(raft, replicas, checkpoints, 0);
+        } else if self.reported.is_empty() && raft.space_error().is_some() {
+            self.report_failure(raft);
         }
     }
 
@@ -101,14 +105,19 @@ impl DiskSpace {
         }
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
             raft.set_full(is_full);
-            self.report_failure(raft);
             checkpoints.on_disk_full_changed(is_full);
         }
+        self.report_failure(raft);
     }
 
-    /// Reports the current storage failure, or its end, to the control plane.
-    pub(crate) fn report_failure(&self, raft: &Raft) {
+    /// Reports the current storage failure, or its end, to the control plane if it has changed.
+    pub(crate) fn report_failure(&mut self, raft: &Raft) {
         let full = self.is_full.then(|| DISK_FULL.to_owned());
-        self.events.push([Event::StorageFailure(raft.fault().map(ToString::to_string).or(full).unwrap_or_default())]);
+        let no_segment = || raft.space_error().map(|error| format!("no WAL segment can be created: {error}"));
+        let failure = raft.fault().map(ToString::to_string).or(full).or_else(no_segment).unwrap_or_default();
+        if failure != self.reported {
+            self.reported.clone_from(&failure);
+            self.events.push([Event::StorageFailure(failure)]);
+        }
     }
 }

@@ -3,4 +3,5 @@
 pub(crate) mod checkpoints;
 pub(crate) mod disk_space;
 pub(crate) mod reencryption;
+pub(crate) mod repairs;
 pub(crate) mod scrub;

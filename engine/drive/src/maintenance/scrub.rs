@@ -1,9 +1,11 @@
 //! Background scrubbing: compares the content of replicas and trusts the majority.
 //!
 //! The leader asks all replicas to hash one range of messages at a time, and each follower sends back its digest. A
-//! stream is scanned from the start after a leader change or peer restart, and incrementally after that.
+//! stream is scanned from the start after a leader change, a peer restart and once a day, and incrementally in between.
+//! A stream without other replicas only verifies its checksums. Unreadable messages are left to `repairs`.
 //!
-//! A replica that differs or cannot read its messages is rebuilt. The leader allows one rebuild at a time.
+//! A replica that differs or cannot be repaired is rebuilt. The leader allows one rebuild at a time, and only after it
+//! has read all of its own messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +30,10 @@ const CONSUMER_BYTES: u64 = 1 << 10;
 const DELAY_NS: u64 = 5_000_000_000;
 /// Each digest covers all consumers, so a stream waits this much longer per consumer for its next one.
 const DELAY_PER_CONSUMER_NS: u64 = 50_000;
+/// Interval of complete scans.
+const RESCAN_NS: u64 = 24 * 3600 * 1_000_000_000;
+/// How long the leader's verification counts for a rebuild.
+const VERIFIED_NS: u64 = 2_000_000_000;
 /// The size of an entry that holds only a request.
 const REQUEST_ENTRY_BYTES: usize = 22;
 /// Number of recent digests kept per group for late responses.
@@ -58,8 +64,17 @@ struct Scan {
     /// The hashes at each entry, by node.
     rounds: BTreeMap<u64, BTreeMap<u32, u64>>,
     is_queued: bool,
+    /// A stream without peers has been verified to its end.
+    is_verified: bool,
     /// A difference without a majority has been logged.
     is_reported: bool,
+}
+
+/// The leader's check that it can supply every message, before another replica gives up its files.
+#[derive(Clone, Copy)]
+enum Verification {
+    Running { next: u64 },
+    Complete { at_ns: u64 },
 }
 
 /// Scrub state for all groups that this node leads.
@@ -69,7 +84,9 @@ pub(crate) struct Scrubber {
     queue: BTreeSet<(u64, u32)>,
     /// The replica allowed to rebuild, by group. It rejoins under a new peer ID.
     rebuilding: BTreeMap<u32, PeerId>,
+    verifications: BTreeMap<u32, Verification>,
     next_request_ns: u64,
+    rescan_due_ns: u64,
     peers: Peers,
     clock: Clock,
     events: Arc<EventQueue>,
@@ -91,7 +108,9 @@ impl Scrubber {
             scans: BTreeMap::new(),
             queue: BTreeSet::new(),
             rebuilding: BTreeMap::new(),
+            verifications: BTreeMap::new(),
             next_request_ns: 0,
+            rescan_due_ns: RESCAN_NS,
             peers,
             clock,
             events,
@@ -99,7 +118,11 @@ impl Scrubber {
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns))
+        if self.verifications.values().any(|verification| matches!(verification, Verification::Running { .. })) {
+            return Some(0);
+        }
+        let queued = self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns));
+        queued.into_iter().chain((!self.scans.is_empty()).then_some(self.rescan_due_ns)).min()
     }
 
     fn enqueue(&mut self, group: u32, due_ns: u64) {
@@ -127,8 +150,10 @@ impl Scrubber {
 
     /// Restarts a stream's scan if this node leads it, and drops the scan otherwise.
     pub(crate) fn restart(&mut self, replicas: &Replicas, group: u32) {
+        self.verifications.remove(&group);
         if replicas.get(group).is_some_and(|replica| replica.is_leader() && !replica.is_in_memory()) {
-            self.scans.entry(group).or_default().next = 0;
+            let scan = self.scans.entry(group).or_default();
+            (scan.next, scan.is_verified) = (0, false);
             self.enqueue(group, self.clock.elapsed_ns() + DELAY_NS);
         } else {
             self.scans.remove(&group);
@@ -138,6 +163,11 @@ impl Scrubber {
     /// Requests the digests that are due. Those of small streams go together, to share an fsync and their packets.
     pub(crate) fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) {
         let now_ns = self.clock.elapsed_ns();
+        self.continue_verification(replicas, now_ns);
+        if now_ns >= self.rescan_due_ns {
+            self.rescan_due_ns = now_ns + RESCAN_NS;
+            self.restart_all(replicas);
+        }
         if now_ns < self.next_request_ns {
             return;
         }
@@ -147,24 +177,65 @@ impl Scrubber {
             let Some(scan) = self.scans.get_mut(&group) else { continue };
             let has_peers = raft.status(group, now_ns).is_some_and(|view| !view.followers.is_empty());
             scan.is_queued = false;
-            if has_peers && !is_disk_full && replicas.contains(group) {
-                replicas.update(group, |stream, effects| {
-                    bytes += STREAM_BYTES + stream.bytes() + stream.messages() * MESSAGE_BYTES;
+            let is_due = if has_peers { !is_disk_full } else { !scan.is_verified };
+            if !is_due || !replicas.contains(group) {
+                continue;
+            }
+            replicas.update(group, |stream, effects| {
+                bytes += STREAM_BYTES + stream.bytes() + stream.messages() * MESSAGE_BYTES;
+                if has_peers {
                     bytes += stream.total_consumers() as u64 * CONSUMER_BYTES;
                     stream.request_digest(scan.next, effects);
-                });
-                self.next_request_ns = now_ns + REQUEST_NS;
+                } else {
+                    let next = stream.verify(scan.next);
+                    (scan.next, scan.is_verified) = (next.unwrap_or(0), next.is_none());
+                }
+            });
+            self.next_request_ns = now_ns + REQUEST_NS;
+            if !has_peers && !scan.is_verified {
+                self.enqueue(group, self.next_request_ns);
             }
         }
+    }
+
+    /// Verifies one more range for a rebuild that waits.
+    fn continue_verification(&mut self, replicas: &mut Replicas, now_ns: u64) {
+        for (&group, verification) in &mut self.verifications {
+            if let Verification::Running { next } = *verification {
+                *verification = match replicas.update(group, |stream, _| stream.verify(next)).flatten() {
+                    Some(next) => Verification::Running { next },
+                    None => Verification::Complete { at_ns: now_ns },
+                };
+                return;
+            }
+        }
+    }
+
+    /// Returns whether the leader has just read all of its messages, and otherwise has it do so.
+    fn is_verified(&mut self, replicas: &Replicas, group: u32) -> bool {
+        let now_ns = self.clock.elapsed_ns();
+        if replicas.get(group).is_none_or(|replica| replica.stream().needs_repair()) {
+            // What the verification found is repaired first.
+            if let Some(Verification::Complete { at_ns }) = self.verifications.get_mut(&group) {
+                *at_ns = now_ns;
+            }
+            return false;
+        }
+        match self.verifications.get(&group) {
+            Some(Verification::Running { .. }) => return false,
+            Some(Verification::Complete { at_ns }) if now_ns < at_ns + VERIFIED_NS => return true,
+            _ => {}
+        }
+        self.verifications.insert(group, Verification::Running { next: 0 });
+        false
     }
 
     /// Reports any digest that the applied entry produced, and schedules a scan if the entry changed the stream.
     pub(crate) fn on_applied(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
         let Some(stream) = replicas.get(group).map(|replica| replica.stream()) else { return };
-        let digest = stream.digest().filter(|digest| digest.entry == stream.applied());
+        let digest = stream.last_scan().filter(|digest| digest.entry == stream.applied());
         let earliest_ns = self.clock.elapsed_ns() + stream.total_consumers() as u64 * DELAY_PER_CONSUMER_NS;
         if let Some(digest) = digest {
-            let report = DigestReport { group, entry: digest.entry, hash: digest.hash };
             if let Some(scan) = self.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
                 scan.next = digest.next;
                 if !digest.is_last {
@@ -173,7 +244,9 @@ impl Scrubber {
                     self.queue.insert((earliest_ns, group));
                 }
             }
+            let report = DigestReport { group, entry: digest.entry, hash: digest.hash };
             match raft.role(group) {
+                _ if !digest.is_complete => {}
                 Some(Role::Follower(Some(leader))) => self.send(replicas, leader.node, DIGEST, &[report]),
                 _ => self.check_digest(raft, replicas, raft.peer_id().node, report),
             }
@@ -199,7 +272,7 @@ impl Scrubber {
             MISMATCH => {
                 // A replica that has been rebuilt meanwhile has no digest.
                 for DigestReport { group, .. } in decode_reports(reports) {
-                    if replicas.get(group).is_some_and(|replica| replica.stream().digest().is_some()) {
+                    if replicas.get(group).is_some_and(|replica| replica.stream().last_scan().is_some()) {
                         replicas.mark_damaged(group);
                     }
                 }
@@ -244,20 +317,26 @@ impl Scrubber {
         }
     }
 
-    /// Asks the leader of each damaged stream for permission to rebuild. A damaged leader transfers leadership first.
-    pub(crate) fn request_rebuilds(&mut self, raft: &Raft, replicas: &mut Replicas, transfers: &mut LeaderTransfers) {
-        for group in replicas.damaged().clone() {
+    /// Asks the leader of each differing or `unrepairable` replica for permission to rebuild it. A leader that differs
+    /// from the majority transfers leadership first.
+    pub(crate) fn request_rebuilds(
+        &mut self,
+        raft: &Raft,
+        replicas: &mut Replicas,
+        transfers: &mut LeaderTransfers,
+        unrepairable: impl Iterator<Item = u32>,
+    ) {
+        for group in unrepairable.chain(replicas.damaged().clone()) {
             match raft.role(group) {
                 Some(Role::Follower(Some(leader))) => {
                     self.send(replicas, leader.node, REBUILD_REQUEST, &[DigestReport { group, entry: 0, hash: 0 }]);
                 }
+                Some(Role::Leader) if !replicas.damaged().contains(&group) => {}
                 Some(Role::Leader)
                     if raft.status(group, self.clock.elapsed_ns()).is_some_and(|view| view.followers.is_empty()) =>
                 {
+                    // It is now the only copy.
                     replicas.clear_damaged(group);
-                    self.events.warn(format!(
-                        "messages of group {group} cannot be read, and there is no other replica to recover from"
-                    ));
                 }
                 Some(Role::Leader) => transfers.start(raft, replicas, group, 0),
                 Some(_) => {}
@@ -282,7 +361,9 @@ impl Scrubber {
             |other: &&FollowerStatus| view.voters.contains(&other.peer) && other.alive && other.lag < CURRENT_LAG_MAX;
         let healthy = view.followers.iter().filter(|other| other.peer != peer).filter(is_current).count() + 1;
         // With two replicas, the group recovers from the leader's copy alone.
-        if healthy > view.voters.len() / 2 || (view.voters.len() == 2 && !replicas.damaged().contains(&report.group)) {
+        let has_quorum =
+            healthy > view.voters.len() / 2 || (view.voters.len() == 2 && !replicas.damaged().contains(&report.group));
+        if has_quorum && self.is_verified(replicas, report.group) {
             self.rebuilding.insert(report.group, peer);
             self.send(replicas, node, REBUILD_GRANT, &[report]);
         }

@@ -22,6 +22,8 @@ use crate::storage::wal::Raft;
 const LEADERLESS_NS: u64 = 1_500_000_000;
 /// The longest wait of a request, below the usual client timeout of five seconds.
 const WAIT_NS: u64 = 3_000_000_000;
+/// How long a request waits for the repair of a message. The stream's later requests wait with it.
+const REPAIR_WAIT_NS: u64 = 250_000_000;
 /// Interval of the checks for timeouts and lost probes while requests wait.
 const POLL_NS: u64 = 50_000_000;
 /// Limits on the waiting requests of one stream and of the node.
@@ -37,6 +39,8 @@ const STREAM_TIME_NS: u64 = 500_000;
 
 const NO_LEADER: &[u8] = b"NATS/1.0 503 No Leader\r\n\r\n";
 const UNAVAILABLE: &[u8] = b"NATS/1.0 503 Replica Unavailable\r\n\r\n";
+const DAMAGED: &[u8] = b"NATS/1.0 503 Message Damaged\r\n\r\n";
+const READ_FAILED: &[u8] = b"NATS/1.0 500 Storage Unavailable\r\n\r\n";
 const OVERLOADED: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 
 #[derive(Clone, Copy)]
@@ -96,6 +100,8 @@ struct Responder {
     output: Output,
     /// The time that each stream has spent on answers in this iteration.
     spent_ns: BTreeMap<u32, u64>,
+    /// The requests being answered may wait for the repair of a message.
+    awaits_repair: bool,
     clock: Clock,
 }
 
@@ -123,6 +129,7 @@ impl DirectGets {
                 counters: ReadCounters::default(),
                 output: Output::default(),
                 spent_ns: BTreeMap::new(),
+                awaits_repair: false,
                 clock,
             },
             clock,
@@ -146,6 +153,7 @@ impl DirectGets {
     pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, mut records: &[u8]) {
         let ticket = raft.request_read(group);
         if ticket.is_none() && !self.queues.contains_key(&group) {
+            self.responder.awaits_repair = true;
             records = self.responder.respond(replicas, group, records, Outcome::Answer(Freshness::Current));
             if records.is_empty() {
                 return;
@@ -175,6 +183,7 @@ impl DirectGets {
                 };
                 let Some(outcome) = outcome else { break };
                 let waiting = batch.records.get(batch.done..).unwrap_or_default();
+                self.responder.awaits_repair = now_ns + WAIT_NS < batch.deadline_ns + REPAIR_WAIT_NS;
                 let rest = self.responder.respond(replicas, group, waiting, outcome);
                 if !rest.is_empty() && now_ns < batch.deadline_ns {
                     (batch.done, queue.was_delayed) = (batch.records.len() - rest.len(), true);
@@ -202,10 +211,9 @@ impl DirectGets {
 
     /// Tells the control plane which replicas should start or stop receiving requests.
     pub(crate) fn report_readable(&mut self, raft: &Raft, replicas: &Replicas, changed: &mut Vec<u32>) {
-        if self.damaged != *replicas.damaged() {
-            changed.extend(self.damaged.symmetric_difference(replicas.damaged()));
-            self.damaged.clone_from(replicas.damaged());
-        }
+        let damaged = replicas.damaged() | replicas.repairing();
+        changed.extend(self.damaged.symmetric_difference(&damaged));
+        self.damaged = damaged;
         for group in changed.drain(..) {
             if raft.is_readable(group) && is_intact(replicas, group) {
                 if self.readable.insert(group) {
@@ -237,7 +245,7 @@ impl DirectGets {
 }
 
 fn is_intact(replicas: &Replicas, group: u32) -> bool {
-    replicas.get(group).is_some_and(|replica| !replica.stream().is_corrupt()) && !replicas.damaged().contains(&group)
+    replicas.contains(group) && !replicas.damaged().contains(&group) && !replicas.repairing().contains(&group)
 }
 
 /// Decides on requests that Raft has not confirmed. Returns `None` if they keep waiting.
@@ -260,8 +268,9 @@ impl Responder {
         if records.is_empty() {
             return records;
         }
-        // A damaged leader may have the best copy, so it answers until another replica takes over.
-        let may_answer = replicas.get(group).is_some_and(|replica| replica.is_leader()) || is_intact(replicas, group);
+        // A leader that differs from the others answers until one of them takes over.
+        let may_answer =
+            replicas.get(group).is_some_and(|replica| replica.is_leader()) || !replicas.damaged().contains(&group);
         let (start_ns, spent_ns) = (self.clock.elapsed_ns(), self.spent_ns.entry(group).or_default());
         let (room, end_ns) = match outcome {
             Outcome::Answer(_) => (self.output.room(group), start_ns + STREAM_TIME_NS.saturating_sub(*spent_ns)),
@@ -271,11 +280,18 @@ impl Responder {
             let address = Address { account: stream.setup().account, watch: 0 };
             let (start, mut rest) = (effects.outgoing.len(), records);
             while effects.outgoing.len() - start < room && self.clock.elapsed_ns() < end_ns {
+                let unanswered = rest;
                 let Some(record) = take_record(&mut rest) else { break };
                 let answered = match outcome {
                     _ if record.reply.is_empty() => continue,
                     Outcome::Answer(freshness) if may_answer => {
-                        stream.direct_get(&to_message(&record, 0), freshness, effects).ok_or(UNAVAILABLE)
+                        match stream.direct_get(&to_message(&record, 0), freshness, effects) {
+                            Err(_) if self.awaits_repair => {
+                                rest = unanswered;
+                                break;
+                            }
+                            answered => answered.map_err(|cause| cause.system_error.map_or(DAMAGED, |_| READ_FAILED)),
+                        }
                     }
                     Outcome::Answer(_) => Err(UNAVAILABLE),
                     Outcome::Refuse(status) => Err(status),

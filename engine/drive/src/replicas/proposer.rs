@@ -17,11 +17,16 @@ use crate::storage::wal::Raft;
 
 /// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
 const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
+/// Interval at which the consumer records of a rejected entry are proposed again.
+const RETRY_NS: u64 = 50_000_000;
 
 /// Tracks the entries that are complete but not yet in the log.
 pub(crate) struct Proposer {
     /// Streams with queued entries.
     backlogged: BTreeSet<u32>,
+    /// Streams whose open entry holds the consumer records of a rejected one, and when they are proposed again.
+    rejected: BTreeSet<u32>,
+    retry_due_ns: u64,
     /// Group, index and data of the entries of unreplicated memory streams, which bypass the WAL.
     memory_entries: Vec<(u32, u64, Vec<u8>)>,
     /// The format at which the cluster was finalized.
@@ -37,7 +42,16 @@ fn can_propose(raft: &Raft, group: u32) -> bool {
 
 impl Proposer {
     pub(crate) fn new(exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { backlogged: BTreeSet::new(), memory_entries: Vec::new(), format: Format::V1, exchange, clock, events }
+        Self {
+            backlogged: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            retry_due_ns: 0,
+            memory_entries: Vec::new(),
+            format: Format::V1,
+            exchange,
+            clock,
+            events,
+        }
     }
 
     pub(crate) fn format(&self) -> Format {
@@ -53,9 +67,19 @@ impl Proposer {
         self.backlogged.iter().any(|&group| can_propose(raft, group))
     }
 
+    /// Returns when `propose_all` must run again if no input arrives.
+    pub(crate) fn due_ns(&self) -> Option<u64> {
+        (!self.rejected.is_empty()).then_some(self.retry_due_ns)
+    }
+
     /// Proposes the pending entries of all streams and applies those that bypass the WAL.
     pub(crate) fn propose_all(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
-        for group in replicas.take_to_propose() {
+        let mut groups = replicas.take_to_propose();
+        if self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
+            self.retry_due_ns = self.clock.elapsed_ns() + RETRY_NS;
+            groups.append(&mut self.rejected);
+        }
+        for group in groups {
             self.propose(raft, replicas, group);
         }
         self.drain_backlog(raft, replicas);
@@ -116,6 +140,10 @@ impl Proposer {
             RaftError::Wal(fault) => ApiError::new(ErrorCode::StoreFailed, fault.to_string()),
         };
         replicas.update(group, |stream, effects| stream.reject_entry(&data, &error, effects));
+        // The queued entries are rejected next, so the records in the open entry keep their order.
+        if replicas.postpone_proposal(group) {
+            self.rejected.insert(group);
+        }
     }
 
     /// Applies the entries of unreplicated memory streams.

@@ -18,14 +18,16 @@ pub(crate) struct Replica {
     /// Last entry index of an unreplicated memory stream, which bypasses the WAL. `None` for other streams.
     memory_index: Option<u64>,
     is_leader: bool,
-    /// Unreadable messages have already been detected.
-    is_damaged: bool,
     /// Request IDs of commands that await commit.
     pending_commands: BTreeSet<u64>,
     /// WAL bytes since the last checkpoint.
     logged_bytes: u64,
-    /// The last checkpoint failed, and the failure has been logged.
-    checkpoint_failed: bool,
+    /// Why the last checkpoint failed. The failure has been logged.
+    checkpoint_error: Option<StorageError>,
+    /// The last write of messages failed, and the failure has been logged.
+    has_write_error: bool,
+    /// The stream could not apply a committed entry, and applies no later one.
+    is_stopped: bool,
     /// Reserved space was released for its checkpoint, which has not succeeded since.
     has_used_reserve: bool,
     /// The WAL may discard entries up to this index.
@@ -43,10 +45,11 @@ impl Replica {
             queued: VecDeque::new(),
             memory_index: None,
             is_leader: false,
-            is_damaged: false,
             pending_commands: BTreeSet::new(),
             logged_bytes: 0,
-            checkpoint_failed: false,
+            checkpoint_error: None,
+            has_write_error: false,
+            is_stopped: false,
             has_used_reserve: false,
             due: None,
         }
@@ -78,7 +81,7 @@ impl Replica {
         self.memory_index.is_some()
     }
 
-    /// Records the Raft role. A follower drops its queued entries and returns the commands that must fail.
+    /// Records the Raft role. A follower drops its unproposed entries and returns the commands that must fail.
     pub(super) fn set_leader(&mut self, is_leader: bool, now_ns: i64, effects: &mut Effects) -> BTreeSet<u64> {
         if self.is_leader != is_leader {
             self.is_leader = is_leader;
@@ -88,6 +91,7 @@ impl Replica {
             return BTreeSet::new();
         }
         self.queued.clear();
+        self.entry = None;
         self.take_pending_commands()
     }
 
@@ -148,15 +152,34 @@ impl Replica {
         self.due = None;
     }
 
-    /// Returns true the first time that the stream has unreadable messages.
-    pub(super) fn detect_damage(&mut self) -> bool {
-        self.stream.is_corrupt() && !std::mem::replace(&mut self.is_damaged, true)
+    /// Returns the error if writes of messages have begun to fail. A full disk is reported for the whole node instead.
+    pub(super) fn detect_write_error(&mut self) -> Option<StorageError> {
+        let error = self.stream.write_error().filter(|error| **error != StorageError::Full);
+        let is_known = std::mem::replace(&mut self.has_write_error, error.is_some());
+        error.filter(|_| !is_known).cloned()
+    }
+
+    /// Returns true if the last checkpoint failed for another reason than a full disk, and is still needed.
+    pub(crate) fn must_retry_checkpoint(&self) -> bool {
+        self.checkpoint_error.as_ref().is_some_and(|error| *error != StorageError::Full) && self.needs_checkpoint()
+    }
+
+    /// Returns true if messages or checkpoints cannot be written although the disk has space.
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.has_write_error || self.must_retry_checkpoint()
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     /// Replaces the stream with one opened from a snapshot.
     pub(crate) fn install_snapshot(&mut self, stream: Stream<StreamFiles>) {
         (self.stream, self.entry, self.logged_bytes) = (stream, None, 0);
-        self.is_damaged = false;
     }
 
     /// Counts an applied entry and returns the WAL bytes since the last checkpoint.
@@ -167,7 +190,9 @@ impl Replica {
 
     /// Returns true if a checkpoint would release WAL entries or disk space.
     pub(crate) fn needs_checkpoint(&self) -> bool {
-        !self.is_in_memory() && (self.released_to < self.stream.applied() || self.stream.garbage_bytes() > 0)
+        !self.is_in_memory()
+            && (self.released_to < self.stream.applied() || self.stream.garbage_bytes() > 0)
+            && self.stream.stall().is_none()
     }
 
     /// Writes a checkpoint. If the disk is full and the checkpoint would free space, calls `release_reserve` and retries.
@@ -191,14 +216,13 @@ impl Replica {
     pub(crate) fn on_checkpoint_written(&mut self, written: Result<u64, StorageError>) -> CheckpointOutcome {
         match written {
             Ok(index) => {
-                (self.checkpoint_failed, self.has_used_reserve, self.released_to) = (false, false, index);
+                (self.checkpoint_error, self.has_used_reserve, self.released_to) = (None, false, index);
                 CheckpointOutcome::Written { released_to: index }
             }
-            Err(_) if self.checkpoint_failed => CheckpointOutcome::StillFailing,
-            Err(fault) => {
-                self.checkpoint_failed = true;
-                CheckpointOutcome::Failed(fault)
-            }
+            Err(fault) => match self.checkpoint_error.replace(fault.clone()) {
+                Some(_) => CheckpointOutcome::StillFailing,
+                None => CheckpointOutcome::Failed(fault),
+            },
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn states(replicas: &mut Replicas, groups: &[u32]) -> String {
         let separator = if out.len() > 1 { "," } else { "" };
         out.extend_from_slice(format!(r#"{separator}"{group}":"#).as_bytes());
         replica.stream_mut().push_state(&mut out);
-        if replica.stream().is_corrupt() {
+        if replica.stream().needs_repair() {
             replicas.process_effects(group);
         }
     }

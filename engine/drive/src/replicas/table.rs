@@ -10,6 +10,7 @@ use std::sync::Arc;
 use natsfleet_core::role_link::stream_input;
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::Format;
+use natsfleet_streams::raft::Role;
 use natsfleet_streams::stream::{
     Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Stream, CLOCK_STEP_NS,
 };
@@ -24,6 +25,7 @@ use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::quotas::{Quotas, StreamUsage};
 use crate::replicas::replica::Replica;
 use crate::storage::block_files::StreamFiles;
+use crate::storage::wal::Raft;
 
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
@@ -41,10 +43,14 @@ pub(crate) struct Replicas {
     timers: BinaryHeap<Reverse<(i64, u32)>>,
     /// Streams that changed since their last delivery pass.
     touched: BTreeSet<u32>,
+    /// Leaders that deliver nothing until they hear from a quorum.
+    isolated: BTreeSet<u32>,
     /// Streams with an entry to propose.
     to_propose: BTreeSet<u32>,
     /// Streams that must be rebuilt from other replicas.
     damaged: BTreeSet<u32>,
+    /// Streams with unreadable messages.
+    repairing: BTreeSet<u32>,
     /// The wall clock at the start of this iteration.
     now_ns: i64,
     /// Wall clock minus monotonic clock.
@@ -74,8 +80,10 @@ impl Replicas {
             buffer_pool: BufferPool::default(),
             timers: BinaryHeap::new(),
             touched: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             to_propose: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            repairing: BTreeSet::new(),
             now_ns: clock.wall_ns(),
             clock_offset_ns: clock.wall_ns(),
             clock,
@@ -162,6 +170,15 @@ impl Replicas {
         self.damaged.remove(&group);
     }
 
+    pub(crate) fn repairing(&self) -> &BTreeSet<u32> {
+        &self.repairing
+    }
+
+    /// Ends a stream's repair if it needs none any more, and returns whether it did.
+    pub(crate) fn end_repair(&mut self, group: u32) -> bool {
+        self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
+    }
+
     /// Returns true if a stream awaits a delivery pass or has an entry to propose.
     pub(crate) fn has_work(&self) -> bool {
         !self.touched.is_empty() || !self.to_propose.is_empty()
@@ -169,6 +186,11 @@ impl Replicas {
 
     pub(super) fn take_to_propose(&mut self) -> BTreeSet<u32> {
         std::mem::take(&mut self.to_propose)
+    }
+
+    /// Leaves a stream's open entry to the caller, unless more is added. Returns false if there is none.
+    pub(super) fn postpone_proposal(&mut self, group: u32) -> bool {
+        self.to_propose.remove(&group)
     }
 
     /// Calls `action` on a stream and processes its effects. Returns `None` if the stream is not open.
@@ -200,8 +222,11 @@ impl Replicas {
                 replica.is_leader(),
             );
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
-            if replica.detect_damage() {
-                self.damaged.insert(group);
+            if replica.stream().needs_repair() {
+                self.repairing.insert(group);
+            }
+            if let Some(error) = replica.detect_write_error() {
+                self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
             }
             for (request_id, _) in &self.effects.responses {
                 replica.on_responded(*request_id);
@@ -288,7 +313,7 @@ impl Replicas {
     pub(crate) fn query(&mut self, group: u32, query: &str, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
         let result = replica.stream_mut().query(query, self.now_ns);
-        if replica.stream().is_corrupt() {
+        if replica.stream().needs_repair() {
             self.process_effects(group);
         }
         self.events.respond(request_id, result);
@@ -300,7 +325,10 @@ impl Replicas {
         let mut data = Vec::with_capacity(bytes);
         match replica.stream_mut().archive(from, to, bytes, &mut data) {
             Ok(next) => self.events.push([Event::BackupChunk { request_id, next, data }]),
-            Err(error) => self.events.respond(request_id, Err(error)),
+            Err(unreadable) => {
+                self.events.respond(request_id, Err(unreadable.into()));
+                self.process_effects(group);
+            }
         }
     }
 
@@ -368,13 +396,22 @@ impl Replicas {
     }
 
     /// Delivers messages to the consumers of changed streams. After congestion, `deliver_all` catches up.
-    pub(crate) fn deliver(&mut self, is_congested: bool) {
+    pub(crate) fn deliver(&mut self, raft: &Raft, is_congested: bool) {
         if is_congested {
             self.touched.clear();
             return;
         }
+        let now_ns = self.clock.elapsed_ns();
+        self.isolated.retain(|&group| {
+            let is_unchanged = raft.is_isolated(group, now_ns) && raft.role(group) == Some(Role::Leader);
+            self.touched.extend((!is_unchanged).then_some(group));
+            is_unchanged
+        });
         for group in std::mem::take(&mut self.touched) {
-            if let Some(replica) = self.by_group.get_mut(&group) {
+            if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) {
+                let is_isolated = replica.stream().total_consumers() > 0 && raft.is_isolated(group, now_ns);
+                self.isolated.extend(is_isolated.then_some(group));
+                replica.stream_mut().set_isolated(is_isolated);
                 replica.stream_mut().deliver(self.now_ns, &mut self.effects);
             }
             self.process_effects(group);

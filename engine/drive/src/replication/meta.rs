@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use natsfleet_streams::raft::{PeerId, SnapshotChunk};
+use serde_json::json;
 
 use crate::clock::Clock;
 use crate::exchange::events::{unavailable, Event, EventQueue};
 use crate::replication::snapshot_transfer::CHUNK_BYTES;
-use crate::storage::wal::{Raft, META};
+use crate::storage::wal::{is_sole_copy, Raft, META};
 
 /// Maximum size of a received meta snapshot.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
@@ -32,12 +33,28 @@ pub(crate) struct MetaGroup {
     proposed: BTreeMap<u64, (u64, u64)>,
     /// The group was recovered from the WAL, and its replay waits for the stored state.
     awaits_state: bool,
+    /// The WAL was found damaged at startup.
+    is_wal_damaged: bool,
     clock: Clock,
     events: Arc<EventQueue>,
 }
 
 impl MetaGroup {
-    pub(crate) fn new(is_recovered: bool, clock: Clock, events: Arc<EventQueue>) -> Self {
+    /// Takes over the replica in a WAL that has just been opened.
+    ///
+    /// If the WAL has no membership, only the other nodes know it, and a node that stopped while joining must join
+    /// again. The same goes for a sole voter with a new peer ID, which may have forgotten that it added members.
+    pub(crate) fn recover(raft: &mut Raft, is_wal_damaged: bool, clock: Clock, events: Arc<EventQueue>) -> Self {
+        let status = raft.status(META, 0);
+        let is_in_doubt = status.as_ref().is_some_and(|view| is_sole_copy(view) && view.voters != [view.me]);
+        if is_in_doubt && status.as_ref().is_some_and(|view| view.last == 0) {
+            raft.remove(META);
+        }
+        let is_recovered = !is_in_doubt && status.is_some_and(|view| !view.voters.is_empty());
+        Self { is_wal_damaged, ..Self::new(is_recovered, clock, events) }
+    }
+
+    fn new(is_recovered: bool, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             stored: MetaSnapshot::default(),
             applied: 0,
@@ -46,6 +63,7 @@ impl MetaGroup {
             installing: None,
             proposed: BTreeMap::new(),
             awaits_state: is_recovered,
+            is_wal_damaged: false,
             clock,
             events,
         }
@@ -85,11 +103,28 @@ impl MetaGroup {
     /// Bootstraps the meta group with this node as its only voter.
     pub(crate) fn create(&mut self, raft: &mut Raft) {
         let (me, now_ns) = (raft.peer_id(), self.clock.elapsed_ns());
+        let has_voters = raft.status(META, now_ns).is_some_and(|view| !view.voters.is_empty());
         raft.create(META, &[me], now_ns);
-        if self.stored.0 > 0 {
-            // The WAL was lost, but the meta state survived.
-            raft.start(META, self.stored.0, now_ns);
+        if self.stored.0 > 0 || self.is_wal_damaged || has_voters {
+            // The WAL has lost records. With voters, the group's recovery reports that.
+            if !has_voters {
+                self.events.report_incident(META, &json!({"what": "recovered", "last": self.stored.0}));
+            }
+            self.start(raft, self.stored.0);
         }
+    }
+
+    /// Starts the replay after the stored state, which ends at index `applied`.
+    fn start(&self, raft: &mut Raft, mut applied: u64) {
+        let now_ns = self.clock.elapsed_ns();
+        let sole_copy = raft.status(META, now_ns).filter(is_sole_copy);
+        if let Some((view, first)) = sole_copy.zip(raft.first_missing_entry(META, applied)) {
+            // Streams are numbered in the order of their creation, so the control plane must know of the gap.
+            self.events.report_incident(META, &json!({"what": "recovered", "index": first, "last": view.last}));
+            raft.renew_peer_id(META, now_ns);
+            applied = applied.max(view.compacted);
+        }
+        raft.start(META, applied, now_ns);
     }
 
     /// Asks to join the meta group, which is hosted by some of `nodes`, and to receive its state.
@@ -118,7 +153,7 @@ impl MetaGroup {
         if let Some((_, number)) = self.installing.take_if(|(at, _)| *at <= index) {
             raft.ack_snapshot_chunk(META, number, now_ns);
         } else if std::mem::take(&mut self.awaits_state) {
-            raft.start(META, index, now_ns);
+            self.start(raft, index);
         } else {
             raft.set_checkpoint(META, index, now_ns);
         }

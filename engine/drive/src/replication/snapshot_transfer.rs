@@ -114,21 +114,20 @@ impl SnapshotTransfers {
         can_start.then_some(self.retry_at_ns)
     }
 
-    /// Starts queued snapshots, up to the concurrency limit.
-    pub(crate) fn start_queued(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
+    /// Starts queued snapshots, up to the concurrency limit. `may_replace` says whether a group's files on a node may go.
+    pub(crate) fn start_queued(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        may_replace: impl Fn(&Raft, &Replicas, u32, u32) -> bool,
+    ) {
         while self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
-            let (Some((group, to)), now_ns) = (self.queued.pop_front(), self.clock.elapsed_ns()) else { return };
+            let Some((group, to)) = self.queued.pop_front() else { return };
+            let is_permitted = may_replace(raft, replicas, group, to.node);
             let Some(replica) = replicas.get_mut(group) else { continue };
-            let voters = raft.status(group, now_ns).map_or(0, |view| view.voters.len());
-            if replica.stream().is_corrupt() && voters > 1 {
-                // Leadership is about to move to a replica that can read the messages.
-                self.retry(
-                    raft,
-                    replicas,
-                    group,
-                    to,
-                    &StorageError::Failed("local replica has unreadable messages".into()),
-                );
+            if !is_permitted {
+                let reason = "that node has not yet said whether it holds the messages that are damaged here";
+                self.retry(raft, replicas, group, to, &StorageError::Failed(reason.into()));
                 continue;
             }
             let index = replica.stream().applied();

@@ -73,5 +73,13 @@ pub(crate) fn unhealthy(raft: &Raft, replicas: &Replicas, now_ns: u64) -> Value 
         Unhealthy::Behind => (group, "behind"),
     });
     let damaged = replicas.damaged().iter().map(|group| (*group, "damaged"));
-    unhealthy.chain(damaged).map(|(group, cause)| (group.to_string(), cause)).collect()
+    let repairing = replicas.repairing().iter().filter_map(|&group| match replicas.get(group)?.stream() {
+        stream if stream.is_corrupt() => Some((group, "damaged")),
+        stream => stream.store().read_error().map(|_| (group, "read_errors")),
+    });
+    let failed = replicas.iter().filter_map(|(group, replica)| match replica {
+        _ if replica.is_stopped() => Some((group, "stopped")),
+        _ => replica.is_unwritable().then_some((group, "unwritable")),
+    });
+    unhealthy.chain(damaged).chain(repairing).chain(failed).map(|(group, cause)| (group.to_string(), cause)).collect()
 }

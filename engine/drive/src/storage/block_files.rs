@@ -67,10 +67,8 @@ fn to_storage_error(error: &io::Error) -> StorageError {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Full,
         io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StorageError::Missing,
         io::ErrorKind::Unsupported => StorageError::Unavailable(error.to_string()),
-        // File systems return these for a bad sector or a checksum failure.
-        _ if matches!(error.raw_os_error(), None | Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN)) => {
-            StorageError::Failed(error.to_string())
-        }
+        // Only a checksum or an authentication tag proves damage. Even EIO may pass, as when a cable is put back.
+        _ if error.raw_os_error().is_none() => StorageError::Failed(error.to_string()),
         _ => StorageError::Unavailable(error.to_string()),
     }
 }
@@ -390,6 +388,24 @@ impl BlockStorage for BlockFiles {
         }
     }
 
+    /// Makes a hard link, which needs no space and keeps an encrypted file as it is.
+    fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {
+        let Some(store) = self.directory.ancestors().nth(2) else { return Ok(()) };
+        let (path, quarantine) = (self.directory.join(name.to_string()), store.join("quarantine"));
+        let target = quarantine.join(format!("{}-lost-{first_seq}-{name}", self.group));
+        let link = || {
+            if fs::metadata(&path)?.len() == 0 || target.try_exists()? {
+                return Ok(());
+            }
+            create_directory(&quarantine)?;
+            let reason = format!("{name} held messages that no replica could read, from sequence {first_seq}\n");
+            fs::write(target.with_extension("txt"), reason)?;
+            fs::hard_link(&path, &target)?;
+            sync_directory(&quarantine)
+        };
+        link().map_err(|error| to_storage_error(&error))
+    }
+
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         let mut found = Vec::new();
         if self.presence != Presence::Created {
@@ -469,6 +485,13 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.remove(name),
             Self::Disk(files) => files.remove(name),
+        }
+    }
+
+    fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.quarantine(name, first_seq),
+            Self::Disk(files) => files.quarantine(name, first_seq),
         }
     }
 

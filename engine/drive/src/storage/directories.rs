@@ -8,11 +8,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use natsfleet_streams::store::{check_versions, StorageError};
+use natsfleet_streams::store::{check_versions, FileName, StorageError};
 
 use super::block_files::{create_directory, sync_directory, BlockFiles};
+use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
 use super::file_cache::FileCache;
+use super::manifest::SharedManifest;
+use crate::sys::lock;
 
 /// The directories of all streams.
 #[derive(Debug, Clone)]
@@ -21,6 +24,7 @@ pub(crate) struct StreamDirs {
     quarantine: PathBuf,
     keys: Keys,
     open: Arc<Mutex<FileCache>>,
+    manifest: SharedManifest,
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
@@ -31,12 +35,13 @@ fn remove(directory: &Path) -> io::Result<()> {
 }
 
 impl StreamDirs {
-    pub(crate) fn new(directory: &Path, keys: Keys) -> Self {
+    pub(crate) fn new(directory: &Path, keys: Keys, manifest: SharedManifest) -> Self {
         Self {
             streams: directory.join("streams"),
             quarantine: directory.join("quarantine"),
             keys,
             open: Arc::default(),
+            manifest,
         }
     }
 
@@ -77,6 +82,43 @@ impl StreamDirs {
             }
         }
         Ok(())
+    }
+
+    /// Compares the files of a stream that is not writing a checkpoint with the manifest. Damage is returned once.
+    pub(crate) fn check(&self, group: u32) -> io::Result<Finding> {
+        let finding = checkpoint_files::check(&self.path(group), group, &self.keys, &mut lock(&self.manifest))?;
+        if matches!(finding, Finding::Checkpoints(_) | Finding::Directory(_)) {
+            self.forget(group);
+        }
+        Ok(finding)
+    }
+
+    /// Removes a stream from the manifest, before its files are replaced with ones that may have lower numbers.
+    fn forget(&self, group: u32) {
+        let mut manifest = lock(&self.manifest);
+        if manifest.forget_stream(group) {
+            // The manifest is written again as soon as the disk allows, and its error is reported then.
+            let _synced = manifest.sync();
+        }
+    }
+
+    /// Returns whether a stream's directory holds message blocks.
+    pub(crate) fn has_blocks(&self, group: u32) -> io::Result<bool> {
+        Ok(self.files(group)?.iter().any(|name| matches!(name, FileName::Block(_) | FileName::Compressed(_))))
+    }
+
+    /// Fails if the disk does not return the bytes of a stream's checkpoints.
+    pub(crate) fn read_checkpoints(&self, group: u32) -> io::Result<()> {
+        let mut states = self.files(group)?.into_iter().filter(|name| matches!(name, FileName::State(_)));
+        states.try_for_each(|name| fs::read(self.path(group).join(name.to_string())).map(drop))
+    }
+
+    fn files(&self, group: u32) -> io::Result<Vec<FileName>> {
+        let entries = match fs::read_dir(self.path(group)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        Ok(entries.iter().filter_map(|entry| FileName::parse(entry.file_name().to_str()?)).collect())
     }
 
     /// Opens those of a stream's directories that exist, and leaves an interrupted replacement as it is.
@@ -124,6 +166,12 @@ impl StreamDirs {
         }
     }
 
+    /// Makes `discard` durable.
+    pub(crate) fn sync_discards(&self) -> io::Result<()> {
+        let _synced = lock(&self.manifest).sync();
+        self.sync()
+    }
+
     /// Creates an empty staging directory.
     pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
         remove(&self.incoming(group))?;
@@ -134,6 +182,7 @@ impl StreamDirs {
     pub(crate) fn replace(&self, group: u32) -> io::Result<BlockFiles> {
         let (current, former) = (self.path(group), self.former(group));
         remove(&former)?;
+        self.forget(group);
         if current.exists() {
             fs::rename(&current, &former)?;
         }
@@ -157,21 +206,41 @@ impl StreamDirs {
 
     /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
     pub(crate) fn quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
-        create_directory(&self.quarantine)?;
         create_directory(&self.path(group))?;
-        let free = |number: &u32| !self.quarantine.join(format!("{group}-{number}")).exists();
-        let number = (1..).find(free).unwrap_or_default();
-        let target = self.quarantine.join(format!("{group}-{number}"));
-        fs::write(target.with_extension("txt"), format!("{reason}\n"))?;
+        let target = self.prepare_quarantine(group, reason)?;
+        self.forget(group);
         fs::rename(self.path(group), &target)?;
         sync_directory(&self.quarantine)?;
         sync_directory(&self.streams)?;
         Ok(target)
     }
 
-    /// Removes all directories of a deleted stream. Returns true if it had any, and so needs a `sync`.
+    /// Like `quarantine`, but the stream keeps its files too. They are linked, so this takes no space yet.
+    pub(crate) fn quarantine_copy(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        let target = self.prepare_quarantine(group, reason)?;
+        create_directory(&target)?;
+        for name in self.files(group)? {
+            let [from, to] = [&self.path(group), &target].map(|directory| directory.join(name.to_string()));
+            fs::hard_link(&from, &to)
+                .or_else(|_| fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all()))?;
+        }
+        sync_directory(&target)?;
+        sync_directory(&self.quarantine).map(|()| target)
+    }
+
+    /// Returns an unused path in quarantine, with the reason next to it.
+    fn prepare_quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        create_directory(&self.quarantine)?;
+        let free = |number: &u32| !self.quarantine.join(format!("{group}-{number}")).exists();
+        let number = (1..).find(free).unwrap_or_default();
+        let target = self.quarantine.join(format!("{group}-{number}"));
+        fs::write(target.with_extension("txt"), format!("{reason}\n"))?;
+        Ok(target)
+    }
+
+    /// Removes all directories of a deleted stream. Returns true if it had any, and so needs `sync_discards`.
     pub(crate) fn discard(&self, group: u32) -> io::Result<bool> {
-        let mut existed = false;
+        let mut existed = lock(&self.manifest).forget_stream(group);
         for directory in [self.incoming(group), self.former(group), self.path(group)] {
             existed |= directory.try_exists()?;
             remove(&directory)?;
@@ -182,9 +251,10 @@ impl StreamDirs {
 
 #[cfg(test)]
 mod tests {
-    use natsfleet_streams::store::{BlockStorage, FileName};
+    use natsfleet_streams::store::BlockStorage;
 
     use super::*;
+    use crate::storage::manifest::Manifest;
 
     struct TempDir(PathBuf);
 
@@ -196,7 +266,8 @@ mod tests {
 
     fn setup(name: &str) -> (TempDir, StreamDirs) {
         let directory = std::env::temp_dir().join(format!("stream-dirs-{name}-{}", std::process::id()));
-        let dirs = StreamDirs::new(&directory, Keys::default());
+        let manifest = Arc::new(Mutex::new(Manifest::read(&directory).unwrap()));
+        let dirs = StreamDirs::new(&directory, Keys::default(), manifest);
         dirs.open(7).unwrap().write(FileName::State(0), 0, b"old").unwrap();
         dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
         (TempDir(directory), dirs)

@@ -2,14 +2,18 @@
 
 mod background;
 pub(crate) mod block_files;
+pub(crate) mod checkpoint_files;
 pub(crate) mod directories;
 pub mod encryption;
 mod erase_journal;
 pub(crate) mod file_cache;
+mod fingerprint;
 pub(crate) mod latency;
+pub(crate) mod manifest;
 pub mod offline;
 mod page_cache;
 pub(crate) mod reserve;
+pub(crate) mod stall;
 pub(crate) mod stamp;
 mod task_pool;
 pub(crate) mod wal;

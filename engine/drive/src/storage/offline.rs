@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
-use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError, Unreadable};
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
-use natsfleet_streams::wal::{FileError, WalFiles};
+use natsfleet_streams::wal::{FileError, WalExtent, WalFiles};
 
 use super::block_files::BlockFiles;
+use super::checkpoint_files;
 use super::encryption::{EncryptedFile, FileId, Keys};
+use super::manifest::Manifest;
 use super::wal::{describe_corruption, META};
 use super::wal_files::{list_segments, segment_path};
 
@@ -20,6 +22,7 @@ use super::wal_files::{list_segments, segment_path};
 struct ReadOnlyWal {
     directory: PathBuf,
     keys: Keys,
+    extent: Option<WalExtent>,
 }
 
 impl ReadOnlyWal {
@@ -41,6 +44,10 @@ impl WalFiles for ReadOnlyWal {
 
     fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
         self.with_segment(segment, |content| content.unreadable_bytes())
+    }
+
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        self.extent
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileError> {
@@ -71,9 +78,15 @@ impl WalFiles for ReadOnlyWal {
 }
 
 /// A stream's files, with new ones kept in memory. Replay only appends to new blocks.
-struct Overlay {
+pub(crate) struct Overlay {
     disk: BlockFiles,
     new: MemoryBlocks,
+}
+
+impl Overlay {
+    pub(crate) fn new(disk: BlockFiles) -> Self {
+        Self { disk, new: MemoryBlocks::default() }
+    }
 }
 
 impl BlockStorage for Overlay {
@@ -121,7 +134,8 @@ pub struct OfflineStore {
 impl OfflineStore {
     /// Reads the WAL of the node with ID `node`.
     pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
-        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone() };
+        let mut manifest = Manifest::read(directory)?;
+        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone(), extent: manifest.extent() };
         let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
         let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
         let notices = raft.take_notices();
@@ -129,6 +143,7 @@ impl OfflineStore {
             .iter()
             .filter(|notice| !matches!(notice, Notice::TornWrite { .. }))
             .filter_map(describe_corruption)
+            .chain(checkpoint_files::list_damage(directory, &keys, &mut manifest, raft.newest_segment())?)
             .collect();
         Ok(Self { raft, keys, stream: None, findings })
     }
@@ -156,10 +171,11 @@ impl OfflineStore {
             true => BlockFiles::open_missing(directory, self.keys.clone(), &Arc::default()),
             false => BlockFiles::read_only(directory, self.keys.clone()),
         };
-        let files = Overlay { disk, new: MemoryBlocks::default() };
+        let files = Overlay::new(disk);
         let (mut stream, report) =
             Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
         self.findings.extend(report.warnings);
+        stream.pass_unreadable();
         let mut is_known = true;
         let apply = |index, data: &[u8]| {
             is_known &= entry::is_supported(data);
@@ -181,10 +197,22 @@ impl OfflineStore {
         self.stream()?.query(query, 0).map_err(|error| io::Error::other(error.description))
     }
 
-    /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format.
-    pub fn archive(&mut self, from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
-        let mut data = Vec::new();
-        let next = self.stream()?.archive(from, u64::MAX, bytes, &mut data);
-        Ok((next.map_err(|error| io::Error::other(error.description))?, data))
+    /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format. Damaged
+    /// messages are left out, and are among the findings at the end.
+    pub fn archive(&mut self, mut from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
+        let (stream, mut data) = (self.stream()?, Vec::new());
+        let next = loop {
+            match stream.archive(from, u64::MAX, bytes, &mut data) {
+                Ok(next) => break next,
+                Err(Unreadable { seq, system_error: None }) => from = seq + 1,
+                Err(unreadable) => return Err(io::Error::other(unreadable)),
+            }
+        };
+        let damaged = stream.store().corrupt();
+        if let Some(first) = damaged.next_from(0).filter(|_| next == 0) {
+            let finding = format!("{} message(s) are damaged, from sequence {first}", damaged.len());
+            self.findings.push(finding);
+        }
+        Ok((next, data))
     }
 }

@@ -1,7 +1,9 @@
 //! The WAL that all Raft groups of a node share: its size and its corruption reports.
 
-use natsfleet_streams::raft::{MultiRaft, Notice};
+use natsfleet_streams::raft::{MultiRaft, Notice, RaftStatus};
+use natsfleet_streams::wal::WHOLE_SEGMENT;
 
+use crate::storage::encryption::FileId;
 use crate::storage::wal_files::WalDir;
 
 const MIB: u64 = 1 << 20;
@@ -32,18 +34,33 @@ impl WalSize {
     }
 }
 
+/// Returns whether a group's only voter is on this node, under its current or an earlier peer ID.
+pub(crate) fn is_sole_copy(view: &RaftStatus) -> bool {
+    matches!(view.voters[..], [voter] if voter.node == view.me.node)
+}
+
 /// Returns the log message for a notice about WAL corruption.
 pub(crate) fn describe_corruption(notice: &Notice) -> Option<String> {
     Some(match notice {
-        Notice::Corrupt { segment, from, to } => format!("WAL segment {segment} is damaged from offset {from} to {to}"),
+        Notice::Corrupt { segment, to, .. } if *to == u64::from(WHOLE_SEGMENT) => {
+            format!("WAL segment {segment} is missing ({})", FileId::Segment(*segment))
+        }
+        Notice::Corrupt { segment, from, to } => {
+            format!("WAL segment {segment} is damaged from offset {from} to {to} ({})", FileId::Segment(*segment))
+        }
         Notice::TornWrite { segment, from } => {
             format!("WAL segment {segment} ends with an unacknowledged partial write at offset {from}")
+        }
+        Notice::EntriesLost { group, first, last: u64::MAX } => {
+            format!("entries of group {group} from {first} on may be lost")
         }
         Notice::EntriesLost { group, first, last } => format!("entries {first} to {last} of group {group} are lost"),
         Notice::Fenced { group } => {
             format!("local replica of group {group} is damaged and will be rebuilt from its peers")
         }
-        Notice::Quarantined { segment } => format!("WAL segment {segment} cannot be read"),
+        Notice::Quarantined { segment } => {
+            format!("WAL segment {segment} cannot be read ({})", FileId::Segment(*segment))
+        }
         _ => return None,
     })
 }

@@ -6,6 +6,7 @@
 //! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
 //! on this thread or on the WAL thread.
 
+mod damage;
 mod offload;
 mod output;
 mod thread;
@@ -20,14 +21,17 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use natsfleet_streams::wal::{FileError, WalFiles};
+use natsfleet_streams::wal::{FileError, SegmentChange, WalExtent, WalFiles};
 
+use self::damage::Watch;
 use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
 use self::thread::WalThread;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::latency::Histogram;
+use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
+use crate::sys::lock;
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -54,6 +58,7 @@ struct Segment {
     is_unused: bool,
     /// It is plaintext and written in whole blocks. Its name becomes durable just before its first write.
     is_direct: bool,
+    watch: Watch,
 }
 
 /// The directory that holds a WAL's segments.
@@ -79,6 +84,8 @@ pub struct WalDir {
     /// Space for when the disk is full.
     pub(crate) reserve: Option<Reserve>,
     pub(crate) fsync_latency: Histogram,
+    /// Where the WAL's extent is recorded.
+    pub(crate) manifest: Option<SharedManifest>,
 }
 
 fn to_file_error(error: &io::Error) -> FileError {
@@ -127,6 +134,7 @@ impl WalDir {
             average_write_bytes: 0,
             reserve: None,
             fsync_latency: Histogram::default(),
+            manifest: None,
         })
     }
 
@@ -221,7 +229,7 @@ impl WalDir {
             self.directory_handle.sync_all()?;
         }
         let filled = if spare.is_some() { bytes } else { 0 };
-        self.open.insert(segment, Segment { content, bytes, filled, is_unused: true, is_direct });
+        self.open.insert(segment, Segment { content, bytes, filled, is_unused: true, is_direct, watch: Watch::Unseen });
         Ok(())
     }
 
@@ -230,16 +238,18 @@ impl WalDir {
             std::collections::btree_map::Entry::Occupied(opened) => Ok(opened.into_mut()),
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let file = OpenOptions::new().read(true).write(true).open(segment_path(&self.directory, segment))?;
-                let bytes = file.metadata()?.len();
+                let metadata = file.metadata()?;
+                let (bytes, watch) = (metadata.len(), Watch::seen(&metadata));
                 let content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
-                Ok(vacant.insert(Segment { content, bytes, filled: bytes, is_unused: false, is_direct: false }))
+                Ok(vacant.insert(Segment { content, bytes, filled: bytes, is_unused: false, is_direct: false, watch }))
             }
         }
     }
 
     fn recycle_or_remove(&mut self, segment: u64) -> io::Result<()> {
+        let is_lost = self.is_lost(segment)?;
         let opened = self.segment(segment)?;
-        let (bytes, is_current) = (opened.bytes, opened.content.is_current());
+        let (bytes, is_current) = (opened.bytes, opened.content.is_current() && !is_lost);
         let removed = self.open.remove(&segment);
         self.output.take_if(|(active, _)| *active == segment);
         let path = self.path(segment);
@@ -289,6 +299,7 @@ impl WalDir {
         self.average_write_bytes = (self.average_write_bytes * (AVERAGE_WRITES - 1) + bytes) / AVERAGE_WRITES;
         let prefill_bytes = if self.average_write_bytes.max(bytes) < LARGE_BYTES { PREFILL_BYTES } else { 0 };
         let opened = self.segment(segment)?;
+        opened.watch.on_written();
         let zeros = opened.extend_filled(opened.content.extent(offset, bytes)?.end, prefill_bytes);
         let is_direct = opened.is_direct;
         if let Some((_, output)) = self.output.as_mut().filter(|(active, _)| *active == segment && is_direct) {
@@ -417,6 +428,7 @@ impl WalFiles for WalDir {
         // If truncation fails, the space is freed when the segment is removed.
         if size < opened.bytes / TRUNCATE_DIVISOR && opened.content.file().set_len(size).is_ok() {
             opened.bytes = size;
+            opened.watch.on_resized();
         }
     }
 
@@ -427,6 +439,18 @@ impl WalFiles for WalDir {
 
     fn quarantine(&mut self, segment: u64, reason: &str) {
         let _result = self.quarantine_segment(segment, reason);
+    }
+
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        lock(self.manifest.as_ref()?).extent()
+    }
+
+    fn record_extent(&mut self, extent: WalExtent) {
+        self.manifest.iter().for_each(|manifest| lock(manifest).record_extent(extent));
+    }
+
+    fn take_changes(&mut self) -> Vec<(u64, SegmentChange)> {
+        self.find_changes()
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileError> {

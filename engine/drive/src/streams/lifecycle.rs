@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use natsfleet_streams::formats::Format;
@@ -19,7 +20,7 @@ use crate::replication::snapshot_transfer;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
-use crate::storage::wal::Raft;
+use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;
 
@@ -42,8 +43,14 @@ fn unavailable(error: std::io::Error) -> OpenError {
     StorageError::Unavailable(error.to_string()).into()
 }
 
+/// Logs an error about the files of a stream.
+pub(super) fn report_damage(events: &EventQueue, group: u32, reason: &str) {
+    events.report_incident(group, &json!({"what": "damage_found", "reason": reason}));
+}
+
 /// Writes all of a replica's WAL entries into its files, committed or not, so that the files alone hold all it had.
 fn consolidate(raft: &mut Raft, stream: &mut Stream<StreamFiles>) -> Result<(), StorageError> {
+    stream.pass_unreadable();
     let (group, applied) = (stream.setup().group, stream.applied());
     // What comes before a damaged entry is still worth keeping.
     let _damaged = raft.replay(group, applied, |index, data| stream.apply(index, data, &mut Effects::default()));
@@ -111,20 +118,43 @@ impl Lifecycle {
             self.are_dirs_synced = true;
         }
         let files = self.dirs.open_lazily(group).map_err(unavailable)?;
-        let (stream, applied) = match self.open_stream(setup.clone(), config.clone(), files) {
-            Err(OpenError::Corrupt(damage)) if has_peers => {
+        let damage = self.dirs.check(group).map_err(unavailable)?.damage();
+        damage.iter().for_each(|damage| report_damage(&self.events, group, damage));
+        let (mut stream, applied) = match self.open_stream(setup.clone(), config.clone(), files) {
+            Err(OpenError::Corrupt(damage)) => {
+                if !has_peers {
+                    // A read error may pass, so the only copy stays in place.
+                    self.dirs.read_checkpoints(group).map_err(unavailable)?;
+                }
                 self.quarantine_files(group, &damage)?;
                 self.open_files(setup, config)?
             }
             opened => opened?,
         };
+        let now_ns = self.clock.elapsed_ns();
+        let logged = raft.status(group, now_ns);
+        let compacted = logged.as_ref().map_or(0, |view| view.compacted);
+        if applied < compacted {
+            self.set_aside_outdated(&stream, compacted)?;
+            if !has_peers {
+                // No other replica can supply the compacted entries, so the stream goes on with the later ones.
+                stream.apply(compacted, &[], &mut Effects::default());
+            }
+        }
+        let (stored, applied) = (applied, if has_peers { applied } else { applied.max(compacted) });
         replicas.insert(group, Replica::new(stream));
         self.recovered.remove(&group);
-        let now_ns = self.clock.elapsed_ns();
         if !has_peers {
-            if !is_known && !placement.initial_voters.contains(&me) {
+            let lacks_entries = match logged {
                 // The only replica has lost its WAL, or its whole disk.
-                self.events.report_incident(group, &json!({"what": "recovered", "last": applied}));
+                None => !placement.initial_voters.contains(&me),
+                // It has lost its hard state.
+                Some(view) if view.voters.is_empty() && !view.is_assigned => true,
+                // One with a new peer ID reports its recovery through Raft.
+                Some(view) => view.voters == [view.me] && raft.first_missing_entry(group, stored).is_some(),
+            };
+            if lacks_entries {
+                self.events.report_incident(group, &json!({"what": "recovered", "last": stored}));
             }
             raft.create(group, &[me], now_ns);
         } else if placement.initial_voters.contains(&me) && !is_known && applied == 0 {
@@ -139,7 +169,66 @@ impl Lifecycle {
         raft.assign(group, &placement.nodes);
         checkpoints.on_stream_opened(group, applied);
         replicas.process_effects(group);
+        if applied > stored || damage.is_some() && applied >= compacted {
+            // This overwrites the checkpoint that was not used.
+            checkpoints.checkpoint(raft, replicas, group);
+        }
         Ok(())
+    }
+
+    /// Reports a stream whose files lack entries that the WAL has released. Its blocks may still hold their messages,
+    /// and later checkpoints would delete them.
+    fn set_aside_outdated(&mut self, stream: &Stream<StreamFiles>, compacted: u64) -> Result<(), OpenError> {
+        let (group, applied) = (stream.setup().group, stream.applied());
+        let reason =
+            format!("streams/{group} is missing or outdated: it ends at entry {applied}, but had entry {compacted}");
+        report_damage(&self.events, group, &reason);
+        if self.dirs.has_blocks(group).map_err(unavailable)? {
+            let path = self.dirs.quarantine_copy(group, &reason).map_err(unavailable)?;
+            self.report_quarantine(group, &reason, &path);
+        }
+        Ok(())
+    }
+
+    /// Gives new files to an open stream whose directory was deleted or replaced. Returns false if it must be retried.
+    pub(super) fn replace_lost_directory(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        snapshots: &mut SnapshotTransfers,
+        group: u32,
+        reason: &str,
+    ) -> bool {
+        let now_ns = self.clock.elapsed_ns();
+        let Some(view) = raft.status(group, now_ns) else { return true };
+        if !is_sole_copy(&view) {
+            replicas.set_leader(group, false);
+            let is_rebuilt = self.rebuild(raft, replicas, snapshots, group, reason);
+            raft.step_down(group, now_ns);
+            return is_rebuilt;
+        }
+        snapshots.drop_group(group);
+        if self.dirs.open(group).is_err() {
+            return false;
+        }
+        replicas.set_leader(group, false);
+        raft.step_down(group, now_ns);
+        let Some(replica) = replicas.get_mut(group) else { return true };
+        // The only copy is saved from memory and from the files that are still open.
+        match self.copy_to_disk(group, replica) {
+            Ok((stream, _)) => {
+                replica.install_snapshot(stream);
+                // Leftovers are removed by the next snapshot or restart.
+                let _removed = self.dirs.commit_replace(group);
+            }
+            Err(error) => {
+                self.dirs.abort_snapshot(group);
+                self.events.warn(format!("the messages of group {group} cannot all be written again: {error}"));
+                self.events.report_incident(group, &json!({"what": "recovered", "last": replica.stream().applied()}));
+            }
+        }
+        replicas.process_effects(group);
+        true
     }
 
     /// Opens a stream's files and returns the stream with its applied index.
@@ -168,9 +257,13 @@ impl Lifecycle {
     /// Moves a stream's files to quarantine.
     fn quarantine_files(&mut self, group: u32, reason: &str) -> Result<(), OpenError> {
         let path = self.dirs.quarantine(group, reason).map_err(unavailable)?;
+        self.report_quarantine(group, reason, &path);
+        Ok(())
+    }
+
+    fn report_quarantine(&self, group: u32, reason: &str, path: &Path) {
         self.events
             .report_incident(group, &json!({"what": "quarantined", "reason": reason, "path": path.to_string_lossy()}));
-        Ok(())
     }
 
     /// Quarantines a replica and resyncs it from its peers. Returns false if it must be retried later.
@@ -238,6 +331,8 @@ impl Lifecycle {
         reason: &str,
     ) -> Result<(), String> {
         snapshots.drop_group(group);
+        // Blocks that no checkpoint refers to may hold messages too.
+        let has_blocks = self.dirs.has_blocks(group).map_err(|error| error.to_string())?;
         let stream = match replicas.take(group) {
             Some(replica) => Ok(replica.into_stream()),
             None => self
@@ -247,7 +342,7 @@ impl Lifecycle {
         match stream {
             Ok(mut stream) => {
                 consolidate(raft, &mut stream).map_err(|fault| fault.to_string())?;
-                if stream.bytes() == 0 {
+                if stream.bytes() == 0 && !has_blocks {
                     return Ok(());
                 }
             }
@@ -281,7 +376,7 @@ impl Lifecycle {
         let removed = std::mem::take(&mut self.removed);
         let mut results: Vec<_> = removed.iter().map(|(group, _)| self.dirs.discard(*group)).collect();
         if results.iter().any(|result| matches!(result, Ok(true))) {
-            results.push(self.dirs.sync().map(|()| false));
+            results.push(self.dirs.sync_discards().map(|()| false));
         }
         for error in results.into_iter().filter_map(Result::err) {
             self.events.warn(format!("files of a deleted stream could not be removed: {error}"));

@@ -1,6 +1,7 @@
 //! The control plane's handle to the stream worker.
 
 mod config;
+mod file_checks;
 mod lifecycle;
 mod worker;
 
@@ -24,6 +25,7 @@ use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::forwarder::Forwarder;
 use crate::replicas::led_usage::LedUsage;
+use crate::storage::stall::StallGauge;
 
 /// A handle to the streams of this process.
 pub struct Streams {
@@ -34,6 +36,7 @@ pub struct Streams {
     groups: Vec<u32>,
     api_counts: AnsweredCounts,
     led_usage: LedUsage,
+    stall_gauge: StallGauge,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -45,7 +48,7 @@ impl Streams {
         let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
         let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
         let groups = worker.local_groups()?.into_iter().collect();
-        let (api_counts, led_usage) = (worker.api_counts(), worker.led_usage());
+        let (api_counts, led_usage, stall_gauge) = (worker.api_counts(), worker.led_usage(), worker.stall_gauge());
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
         let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
@@ -54,7 +57,17 @@ impl Streams {
                 std::process::abort();
             }
         })?;
-        Ok(Self { exchange, events, peer_id, has_meta_group, groups, api_counts, led_usage, thread: Some(thread) })
+        Ok(Self {
+            exchange,
+            events,
+            peer_id,
+            has_meta_group,
+            groups,
+            api_counts,
+            led_usage,
+            stall_gauge,
+            thread: Some(thread),
+        })
     }
 
     /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
@@ -80,6 +93,11 @@ impl Streams {
     /// Returns the totals of an account's streams that this node leads, as JSON. Does not wait for the worker.
     pub fn led_totals(&self, account: u32) -> String {
         self.led_usage.to_json(account)
+    }
+
+    /// Returns for how long a slow or hung disk has been delaying the worker. Does not wait for the worker.
+    pub fn stalled_ns(&self) -> u64 {
+        self.stall_gauge.stalled_ns()
     }
 
     /// Returns a descriptor that is readable while events are pending.

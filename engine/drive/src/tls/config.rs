@@ -178,7 +178,7 @@ impl TlsClient {
             .with_protocol_versions(spec.min_version.versions())
             .map_err(rustls_error)?
             .dangerous()
-            .with_custom_certificate_verifier(new_verifier(trust.clone()))
+            .with_custom_certificate_verifier(new_verifier(trust.clone(), Vec::new()))
             .with_client_cert_resolver(Arc::new(ClientCertResolver(certificates)));
         // Connections between servers are few and long-lived.
         config.resumption = Resumption::disabled();
@@ -186,10 +186,13 @@ impl TlsClient {
     }
 
     /// Starts a client session for `host`, a name or IP address. The ClientHello is queued as output.
-    pub fn dial(&self, host: &str) -> Result<TlsSession, TlsError> {
+    ///
+    /// The server's certificate may be for one of `other_names` instead. A malformed one of these matches nothing.
+    pub fn dial(&self, host: &str, other_names: &[String]) -> Result<TlsSession, TlsError> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::InvalidServerName(host.to_owned()))?;
+        let other_names = other_names.iter().filter_map(|other| ServerName::try_from(other.clone()).ok()).collect();
         // Each session has its own verifier, because rustls shows the staple to nothing else.
-        let (mut config, verifier) = (self.config.clone(), new_verifier(self.trust.clone()));
+        let (mut config, verifier) = (self.config.clone(), new_verifier(self.trust.clone(), other_names));
         config.dangerous().set_certificate_verifier(verifier.clone());
         TlsSession::new_client(UnbufferedClientConnection::new(Arc::new(config), name)?, verifier, self.pins.clone())
     }
@@ -205,8 +208,8 @@ fn rustls_error(error: rustls::Error) -> TlsConfigError {
     TlsConfigError::Library(error.to_string())
 }
 
-fn new_verifier(trust: Option<Arc<TrustStore>>) -> Arc<ServerVerifier> {
-    Arc::new(ServerVerifier { trust, evidence: OnceLock::new() })
+fn new_verifier(trust: Option<Arc<TrustStore>>, other_names: Vec<ServerName<'static>>) -> Arc<ServerVerifier> {
+    Arc::new(ServerVerifier { trust, other_names, evidence: OnceLock::new() })
 }
 
 fn load_pairs(provider: &CryptoProvider, pairs: &[CertificatePair]) -> Result<Vec<Identity>, TlsConfigError> {

@@ -100,12 +100,13 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Requires of one session's server a trusted certificate for the dialled name.
+/// Requires of one session's server a trusted certificate for the dialled name or one of `other_names`.
 ///
 /// Without `trust` (`insecure: true`), the server only has to prove that it holds the certificate's key.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     pub(crate) trust: Option<Arc<TrustStore>>,
+    pub(crate) other_names: Vec<ServerName<'static>>,
     pub(crate) evidence: OnceLock<PeerEvidence>,
 }
 
@@ -122,7 +123,7 @@ impl ServerCertVerifier for ServerVerifier {
         let mut chain = Vec::new();
         if let Some(trust) = &self.trust {
             chain = trust.verify(&leaf, intermediates, Purpose::Server, now)?;
-            if !is_for_name(&leaf, name) {
+            if !is_for_name(&leaf, name) && !self.other_names.iter().any(|other| is_for_name(&leaf, other)) {
                 let name = name.to_str();
                 return Err(rejection(format!("certificate is not valid for {name}: no subjectAltName matches")).into());
             }

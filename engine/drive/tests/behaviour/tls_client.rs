@@ -19,7 +19,7 @@ fn run_handshake(
 ) -> (SessionPair, Result<(), TlsError>, Result<(), TlsError>) {
     let mut sessions = SessionPair {
         accepted: TlsServer::build(server).unwrap().accept().unwrap(),
-        dialled: TlsClient::build(client).unwrap().dial(host).unwrap(),
+        dialled: TlsClient::build(client).unwrap().dial(host, &[]).unwrap(),
     };
     let (mut server_result, mut client_result) = (Ok(()), Ok(()));
     loop {
@@ -93,7 +93,7 @@ fn certificate_must_match_host() {
         assert_eq!(is_valid, !client_result.contains("x509: "), "{host}: {client_result}");
         assert_eq!(is_valid, !server_result.contains("remote error: tls: "), "{host}: {server_result}");
     }
-    assert!(TlsClient::build(&client_spec(&authority)).unwrap().dial("no name").is_err());
+    assert!(TlsClient::build(&client_spec(&authority)).unwrap().dial("no name", &[]).is_err());
 }
 
 #[test]
@@ -163,7 +163,7 @@ proptest! {
     #[test]
     fn corrupt_server_response_never_panics(cut in 0usize..2000, noise in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let authority = Authority::new();
-        let mut dialled = TlsClient::build(&client_spec(&authority)).unwrap().dial("localhost").unwrap();
+        let mut dialled = TlsClient::build(&client_spec(&authority)).unwrap().dial("localhost", &[]).unwrap();
         let mut accepted = TlsServer::build(&authority.spec()).unwrap().accept().unwrap();
         accepted.receive(&session_output(&mut dialled)).unwrap();
         let mut answer = session_output(&mut accepted);

@@ -1,4 +1,4 @@
-//! Simulated block storage that loses unsynced data and tears writes.
+//! Simulated block storage that loses unsynced data, tears writes, fails calls and damages files.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +19,25 @@ struct File {
     disk: Option<Vec<u8>>,
 }
 
+fn find(content: &[u8], bytes: &[u8]) -> Option<usize> {
+    content.windows(bytes.len()).position(|window| window.first() == bytes.first() && window == bytes)
+}
+
 impl File {
+    /// Durably flips a bit or zeroes a sector of a file that is not empty. Returns an offset within the damage.
+    fn corrupt(&mut self, rng: &mut SimRng) -> usize {
+        let at = rng.below(self.cached.len());
+        if rng.percent(50) {
+            self.cached[at] ^= 1 << rng.below(8);
+        } else {
+            let from = at / SECTOR * SECTOR;
+            let to = (from + SECTOR).min(self.cached.len());
+            self.cached[from..to].fill(0);
+        }
+        self.disk = Some(self.cached.clone());
+        at
+    }
+
     /// Persists none, some or all of the unsynced data. Returns false if the file is lost.
     fn lose_power(&mut self, rng: &mut SimRng) -> bool {
         let before = match self.disk.take() {
@@ -53,6 +71,10 @@ struct Files {
     removed: Vec<(FileName, File)>,
     /// Calls left before all operations fail, simulating a crash.
     calls_until_crash: Option<usize>,
+    /// All modifications except removals fail with this.
+    write_error: Option<StorageError>,
+    /// All reads fail with an error of the operating system.
+    has_read_errors: bool,
 }
 
 impl Files {
@@ -63,6 +85,10 @@ impl Files {
             None => {}
         }
         Ok(())
+    }
+
+    fn check_write(&mut self) -> Result<(), StorageError> {
+        self.check().and_then(|()| self.write_error.clone().map_or(Ok(()), Err))
     }
 }
 
@@ -76,9 +102,20 @@ impl FaultyBlocks {
         self.0.borrow_mut().calls_until_crash = Some(calls);
     }
 
-    /// Clears the simulated crash on restart.
-    pub fn clear_crash(&self) {
-        self.0.borrow_mut().calls_until_crash = None;
+    /// Makes all writes fail until `clear_faults`.
+    pub fn fail_writes(&self, error: StorageError) {
+        self.0.borrow_mut().write_error = Some(error);
+    }
+
+    /// Makes all reads fail until `clear_faults`.
+    pub fn fail_reads(&self) {
+        self.0.borrow_mut().has_read_errors = true;
+    }
+
+    /// Makes all calls work again. Damage to the files stays.
+    pub fn clear_faults(&self) {
+        let files = &mut *self.0.borrow_mut();
+        (files.calls_until_crash, files.write_error, files.has_read_errors) = (None, None, false);
     }
 
     /// Simulates a power failure.
@@ -100,24 +137,48 @@ impl FaultyBlocks {
             return false;
         }
         let index = rng.below(written.len());
-        let file = &mut written[index];
-        let at = rng.below(file.cached.len());
-        if rng.percent(50) {
-            file.cached[at] ^= 1 << rng.below(8);
-        } else {
-            let from = at / SECTOR * SECTOR;
-            let to = (from + SECTOR).min(file.cached.len());
-            file.cached[from..to].fill(0);
-        }
-        file.disk = Some(file.cached.clone());
+        written[index].corrupt(rng);
         true
+    }
+
+    /// Corrupts or deletes a random block or index, and says which. Returns `None` if there is none.
+    pub fn damage_message_file(&self, rng: &mut SimRng) -> Option<String> {
+        let files = &mut self.0.borrow_mut().files;
+        let written =
+            files.iter().filter(|(name, file)| !matches!(name, FileName::State(_)) && !file.cached.is_empty());
+        let name = *written.clone().nth(rng.below(written.count()))?.0;
+        if rng.percent(15) {
+            files.remove(&name);
+            return Some(format!("{name} is deleted"));
+        }
+        let at = files.get_mut(&name)?.corrupt(rng);
+        Some(format!("{name} is corrupt at offset {at}"))
+    }
+
+    /// Returns whether any file contains `bytes`.
+    pub fn contains(&self, bytes: &[u8]) -> bool {
+        self.0.borrow().files.values().any(|file| find(&file.cached, bytes).is_some())
+    }
+
+    /// Flips a bit in each occurrence of `bytes`. Returns false if there is none.
+    pub fn flip_bit_in(&self, bytes: &[u8], rng: &mut SimRng) -> bool {
+        let (offset, bit, mut is_found) = (rng.below(bytes.len()), 1 << rng.below(8), false);
+        for file in self.0.borrow_mut().files.values_mut() {
+            for content in [&mut file.cached].into_iter().chain(&mut file.disk) {
+                while let Some(start) = find(content, bytes) {
+                    content[start + offset] ^= bit;
+                    is_found = true;
+                }
+            }
+        }
+        is_found
     }
 }
 
 impl BlockStorage for FaultyBlocks {
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let files = &mut *self.0.borrow_mut();
-        let fault = files.check();
+        let fault = files.check_write();
         // A failed write may be partially applied.
         let bytes = if fault.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         let (file, from) = (files.files.entry(name).or_default(), offset as usize);
@@ -132,6 +193,9 @@ impl BlockStorage for FaultyBlocks {
 
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
         let files = self.0.borrow();
+        if files.has_read_errors {
+            return Err(StorageError::Unavailable("input/output error".into()));
+        }
         let file = files.files.get(&name).ok_or(StorageError::Missing)?;
         let from = offset as usize;
         buffer.copy_from_slice(file.cached.get(from..from + buffer.len()).ok_or(StorageError::Missing)?);
@@ -149,7 +213,7 @@ impl BlockStorage for FaultyBlocks {
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         let files = &mut *self.0.borrow_mut();
-        files.check()?;
+        files.check_write()?;
         files.files.insert(name, File { cached: bytes.to_vec(), disk: Some(bytes.to_vec()) });
         files.removed.clear();
         Ok(())

@@ -1,23 +1,35 @@
 //! `natsfleet-sim-raft --runs N [--seed S]`: runs N Raft simulations with consecutive seeds, or reproduces one.
 
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
+use natsfleet_sim::raft::{
+    simulate, simulate_consumers, simulate_operator, ConsumerOutcome, ConsumerSimConfig, Failure, Outcome, SimConfig,
+};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1]";
+/// The default number of steps before healing.
+const RAFT_STEPS: usize = 5000;
+const CONSUMER_STEPS: usize = 3000;
+/// The remaining seeds are skipped after this many failures.
+const FAILURES_MAX: usize = 10;
 
 struct Options {
     runs: u64,
     seed: Option<u64>,
-    /// 0 alternates between 3 and 5.
+    /// 0 alternates between 3 and 5. 1 is only for `consumers`.
     nodes: u32,
-    steps: usize,
+    steps: Option<usize>,
     real_streams: bool,
     replica_reads: bool,
     background_writes: bool,
     operator: bool,
+    consumers: bool,
+    /// Only for `consumers`.
+    has_damage: bool,
     traced: Option<u32>,
 }
 
@@ -26,11 +38,13 @@ fn parse_args(args: &[String]) -> Option<Options> {
         runs: 1,
         seed: None,
         nodes: 0,
-        steps: 5000,
+        steps: None,
         real_streams: true,
         replica_reads: true,
         background_writes: true,
         operator: false,
+        consumers: false,
+        has_damage: true,
         traced: None,
     };
     for pair in args.chunks(2) {
@@ -38,17 +52,19 @@ fn parse_args(args: &[String]) -> Option<Options> {
         match pair.first()?.as_str() {
             "--runs" => options.runs = value,
             "--seed" => options.seed = Some(value),
-            "--nodes" if value == 3 || value == 5 => options.nodes = value as u32,
-            "--steps" => options.steps = value as usize,
+            "--nodes" if matches!(value, 1 | 3 | 5) => options.nodes = value as u32,
+            "--steps" => options.steps = Some(value as usize),
             "--whole" if value < 2 => options.real_streams = value == 1,
             "--operator" if value < 2 => options.operator = value == 1,
+            "--consumers" if value < 2 => options.consumers = value == 1,
+            "--damage" if value < 2 => options.has_damage = value == 1,
             "--reads" if value < 2 => options.replica_reads = value == 1,
             "--background" if value < 2 => options.background_writes = value == 1,
             "--trace" => options.traced = Some(value as u32),
             _ => return None,
         }
     }
-    Some(options)
+    (options.nodes != 1 || options.consumers).then_some(options)
 }
 
 fn main() -> ExitCode {
@@ -57,51 +73,53 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
+    let Options { real_streams, replica_reads, background_writes, has_damage, traced, .. } = options;
+    if options.consumers {
+        let (steps, is_traced) = (options.steps.unwrap_or(CONSUMER_STEPS), traced.is_some());
+        let run = |seed, nodes| simulate_consumers(seed, ConsumerSimConfig { nodes, steps, has_damage, is_traced });
+        run_seeds(
+            &options,
+            &format!("--steps {steps} --consumers 1 --damage {}", u8::from(has_damage)),
+            run,
+            ConsumerOutcome::add,
+        )
+    } else if options.operator {
+        run_seeds(&options, "--operator 1", |seed, _| simulate_operator(seed), Outcome::add)
+    } else {
+        let steps = options.steps.unwrap_or(RAFT_STEPS);
+        let config = SimConfig { nodes: 0, steps, real_streams, replica_reads, background_writes, traced };
+        let [whole, reads, background] = [real_streams, replica_reads, background_writes].map(u8::from);
+        let flags = format!("--steps {steps} --whole {whole} --reads {reads} --background {background}");
+        run_seeds(&options, &flags, |seed, nodes| simulate(seed, SimConfig { nodes, ..config }), Outcome::add)
+    }
+}
+
+/// Calls `run` with each seed and its cluster size, and prints the sum of the outcomes. `flags` reproduce a run.
+fn run_seeds<T: Debug + Default>(
+    options: &Options,
+    flags: &str,
+    run: impl Fn(u64, u32) -> Result<T, Failure> + RefUnwindSafe,
+    add: fn(&mut T, T),
+) -> ExitCode {
     let random_seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64 >> 10);
     let first = options.seed.unwrap_or(random_seed);
-    let (started, mut sum, mut failed) = (Instant::now(), Outcome::default(), 0);
-    for seed in first..first + options.runs {
+    let (started, mut sum, mut runs, mut failed) = (Instant::now(), T::default(), 0, 0);
+    while runs < options.runs && failed < FAILURES_MAX {
+        let seed = first + runs;
+        runs += 1;
         let nodes = if options.nodes > 0 { options.nodes } else { 3 + 2 * (seed % 2) as u32 };
-        let config = SimConfig {
-            nodes,
-            steps: options.steps,
-            real_streams: options.real_streams,
-            replica_reads: options.replica_reads,
-            background_writes: options.background_writes,
-            traced: options.traced,
-        };
-        let failure = match std::panic::catch_unwind(|| {
-            if options.operator {
-                simulate_operator(seed)
-            } else {
-                simulate(seed, config)
-            }
-        }) {
+        let failure = match std::panic::catch_unwind(|| run(seed, nodes)) {
             Ok(Ok(outcome)) => {
-                sum.add(outcome);
+                add(&mut sum, outcome);
                 continue;
             }
             Ok(Err(failure)) => failure.to_string(),
             Err(_) => format!("seed {seed}: panic"),
         };
-        let (steps, real_streams) = (config.steps, u8::from(config.real_streams));
-        let flags = format!(
-            "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --reads {} --background {} --operator {}",
-            u8::from(config.replica_reads),
-            u8::from(config.background_writes),
-            u8::from(options.operator)
-        );
-        eprintln!("{failure}\nreproduce with: natsfleet-sim-raft {flags}");
+        eprintln!("{failure}\nreproduce with: natsfleet-sim-raft --seed {seed} --nodes {nodes} {flags}");
         failed += 1;
-        if failed >= 10 {
-            break;
-        }
     }
-    println!(
-        "{} runs from seed {first} in {:.1} s, {failed} failed: {sum:?}",
-        options.runs,
-        started.elapsed().as_secs_f64()
-    );
+    println!("{runs} runs from seed {first} in {:.1} s, {failed} failed: {sum:?}", started.elapsed().as_secs_f64());
     if failed > 0 {
         ExitCode::FAILURE
     } else {

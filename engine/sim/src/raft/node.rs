@@ -223,6 +223,12 @@ impl Node {
         self.streams.clear();
     }
 
+    /// Checks the invariants of a running node's replicas.
+    pub fn check_invariants(&self) -> Result<(), String> {
+        let checked = self.raft.as_ref().map_or(Ok(()), MultiRaft::check_invariants);
+        checked.map_err(|broken| format!("node {}: {broken}", self.id))
+    }
+
     /// Produces and handles one `Ready`. Returns the outgoing packets.
     pub fn poll(&mut self, now_ns: u64, checker: &mut InvariantChecker) -> Result<Vec<Packet>, String> {
         let Some(raft) = &mut self.raft else { return Ok(Vec::new()) };

@@ -1,11 +1,13 @@
 //! Simulates one group under load and random faults while an operator wipes disks, restores old copies, removes peers,
 //! rescues the group and fills disks.
 //!
+//! With an odd seed, the abandoned nodes keep running behind a partition, where they may form a quorum of their own.
+//!
 //! Each action starts from a healthy group. Once it is healthy again, all replicas must have the same history, and:
 //!
 //! - acknowledged entries are missing only if the action affected a quorum and a recovery was reported;
 //! - no entry that an unaffected replica had applied is missing;
-//! - a returning replica with applied entries that the group has lost was quarantined.
+//! - a returning replica with applied entries that the group has lost was quarantined, within seconds.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +24,8 @@ const STEP_NS: u64 = 20_000_000;
 const ACTIONS: usize = 4;
 /// Without further faults a group is healthy within 30 s.
 const HEALING_STEPS: usize = 1500;
+/// Without further faults a diverged copy is quarantined within 5 s.
+const QUARANTINE_STEPS: usize = 250;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -53,6 +57,7 @@ struct Node {
     store: Store,
     backup: Store,
     applied: History,
+    /// The operator has given the node up, and the others cannot reach it.
     is_offline: bool,
     has_diverged: bool,
 }
@@ -67,6 +72,11 @@ impl Node {
             self.store.disk = std::mem::take(raft.files());
             self.store.disk.lose_power(rng);
         }
+    }
+
+    fn check_invariants(&self) -> Result<(), String> {
+        let checked = self.raft.as_ref().map_or(Ok(()), MultiRaft::check_invariants);
+        checked.map_err(|broken| format!("node {}: {broken}", self.id))
     }
 
     fn checkpoint(&mut self, now_ns: u64) {
@@ -105,7 +115,7 @@ impl Node {
             if entry.index > self.applied.index {
                 self.applied.index = entry.index;
                 self.applied.values.extend(values_of(&entry.data));
-                acknowledged.extend(values_of(&entry.data));
+                acknowledged.extend(values_of(&entry.data).filter(|_| !self.is_offline));
             }
         }
         outcome.recoveries += ready.notices.iter().filter(|notice| matches!(notice, Notice::Recovered { .. })).count();
@@ -127,6 +137,8 @@ struct Cluster {
     nodes: Vec<Node>,
     network: Network,
     action: Action,
+    /// Abandoned nodes are partitioned instead of stopped.
+    keeps_abandoned_running: bool,
     change_id: u64,
     acknowledged: BTreeSet<u64>,
     outcome: Outcome,
@@ -142,6 +154,7 @@ pub fn simulate_operator(seed: u64) -> Result<Outcome, Failure> {
         now_ns: STEP_NS,
         network: Network::new(faults),
         action: Action::Wipe,
+        keeps_abandoned_running: seed % 2 == 1,
         change_id: 0,
         acknowledged: BTreeSet::new(),
         outcome: Outcome::default(),
@@ -162,8 +175,9 @@ impl Cluster {
         self.nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
 
+    /// Iterates over the running nodes that the operator has not given up.
     fn running(&mut self) -> impl Iterator<Item = &mut MultiRaft<Disk>> {
-        self.nodes.iter_mut().filter_map(|node| node.raft.as_mut())
+        self.nodes.iter_mut().filter(|node| !node.is_offline).filter_map(|node| node.raft.as_mut())
     }
 
     fn bootstrap(&mut self) -> Result<(), String> {
@@ -209,10 +223,12 @@ impl Cluster {
         }
     }
 
-    fn step(&mut self, has_load: bool) {
+    fn step(&mut self, has_load: bool) -> Result<(), String> {
         self.now_ns += STEP_NS;
         while let Some(packet) = self.network.receive(self.now_ns) {
-            if let Some(raft) = &mut self.nodes[packet.to as usize - 1].raft {
+            let is_from_offline = self.nodes[packet.from as usize - 1].is_offline;
+            let receiver = &mut self.nodes[packet.to as usize - 1];
+            if let Some(raft) = receiver.raft.as_mut().filter(|_| receiver.is_offline == is_from_offline) {
                 raft.step(&packet.bytes, self.now_ns);
             }
         }
@@ -220,13 +236,16 @@ impl Cluster {
             if let Some(raft) = node.raft.as_mut().filter(|_| has_load && self.rng.percent(20)) {
                 let _result = raft.propose(GROUP, self.rng.bits().to_le_bytes().to_vec(), self.now_ns);
             }
+            node.check_invariants()?;
             for (to, bytes) in node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome) {
                 self.network.send(Packet { from: node.id, to, bytes }, self.now_ns, &mut self.rng);
             }
+            node.check_invariants()?;
         }
         if (self.now_ns / STEP_NS).is_multiple_of(16) {
             self.reconcile();
         }
+        Ok(())
     }
 
     /// Load with crashes, partitions, checkpoints and backups.
@@ -249,7 +268,7 @@ impl Cluster {
                 }
                 _ => {}
             }
-            self.step(true);
+            self.step(true)?;
         }
         Ok(())
     }
@@ -262,7 +281,7 @@ impl Cluster {
             raft.files().fault = None;
         }
         for _ in 0..HEALING_STEPS {
-            self.step(false);
+            self.step(false)?;
             let now_ns = self.now_ns;
             let statuses: Vec<_> = self.running().filter_map(|raft| raft.status(GROUP, now_ns)).collect();
             let is_idle = statuses.iter().all(|status| {
@@ -288,13 +307,12 @@ impl Cluster {
         let before: Vec<History> = self.nodes.iter().map(|node| node.applied.clone()).collect();
         let recoveries = self.outcome.recoveries;
         (0..count).filter(|at| is_affected(*at)).for_each(|at| self.inject_fault(at));
-        // In the second round, the abandoned nodes return.
-        for _ in 0..2 {
-            self.change_id += 1;
-            self.run_with_faults(250)?;
-            self.heal()?;
-            self.nodes.iter_mut().for_each(|node| node.is_offline = false);
-        }
+        self.change_id += 1;
+        self.run_with_faults(250)?;
+        self.heal()?;
+        self.return_abandoned()?;
+        self.run_with_faults(250)?;
+        self.heal()?;
 
         let history = &self.nodes[0].applied.values;
         if let Some(node) = self.nodes.iter().find(|node| node.applied.values != *history) {
@@ -318,10 +336,27 @@ impl Cluster {
         Ok(())
     }
 
+    /// Reconnects the abandoned nodes. Those that kept running with another history must notice it soon.
+    fn return_abandoned(&mut self) -> Result<(), String> {
+        let survivor = self.nodes.iter().find(|node| !node.is_offline);
+        let history = survivor.map_or(&[][..], |node| &node.applied.values);
+        let diverged = self.ids(|node| node.raft.is_some() && !history.starts_with(&node.applied.values));
+        self.nodes.iter_mut().for_each(|node| node.is_offline = false);
+        self.change_id += 1;
+        for _ in 0..QUARANTINE_STEPS {
+            if self.ids(|node| diverged.contains(&node.id) && !node.has_diverged).is_empty() {
+                return Ok(());
+            }
+            self.step(false)?;
+        }
+        Err(format!("nodes {diverged:?} have returned with another history, and not all are quarantined"))
+    }
+
     fn inject_fault(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.has_diverged = false;
-        if self.action != Action::FullDisk {
+        let is_abandoned = matches!(self.action, Action::RemovePeer | Action::Rescue);
+        if self.action != Action::FullDisk && !(is_abandoned && self.keeps_abandoned_running) {
             node.crash(&mut self.rng);
         }
         match self.action {

@@ -79,7 +79,7 @@ impl SimStream {
 
     /// Opens the stream at startup and returns the model state of its checkpoint.
     pub fn open(&mut self) -> Result<ModelState, String> {
-        self.files.clear_crash();
+        self.files.clear_faults();
         let setup = StreamSetup {
             name: "S".into(),
             account: 1,
@@ -165,10 +165,8 @@ impl SimStream {
             None => next(),
         };
         let chunks = chunk.and_then(|chunk| Ok((chunk, next()?)));
-        let (chunk, next_chunk) = match chunks {
-            Err(_) if stream.is_corrupt() => return Ok(None),
-            chunks => chunks.map_err(|fault| fault.to_string())?,
-        };
+        // The caller resets the replica, which is an error on a node whose disk is reliable.
+        let Ok((chunk, next_chunk)) = chunks else { return Ok(None) };
         outgoing.next_chunk = next_chunk;
         outgoing.number += 1;
         let (index, last) = (outgoing.index, outgoing.next_chunk.is_none());

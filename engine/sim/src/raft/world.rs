@@ -343,9 +343,11 @@ impl World {
             if !raft.is_writing() && raft.next_due_ns().is_none_or(|due_ns| due_ns > now_ns) {
                 continue;
             }
+            node.check_invariants()?;
             let checks_durability = self.real_streams && self.stream_rng.below(DURABILITY_CHECK_INTERVAL) == 0;
             let before = if checks_durability { node.voters(now_ns) } else { BTreeMap::new() };
             let packets = node.poll(now_ns, &mut self.checker)?;
+            node.check_invariants()?;
             self.check_durability(&before)?;
             if !self.is_unreliable(at as u32 + 1) {
                 // A reliable disk loses only unsynced data.

@@ -232,6 +232,7 @@ impl World {
     }
 
     pub(super) fn compare_stats(&mut self) -> CheckResult {
+        self.engine.check_invariants().map_err(|rule| format!("broken invariant: {rule}"))?;
         let totals = self.engine.totals();
         let mut sum = self.closed_traffic;
         let mut subs = self.model.internal.len();

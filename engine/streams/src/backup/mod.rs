@@ -27,7 +27,7 @@ fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
+pub(crate) fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
     let Message { seq, time_ns, subject, headers, payload } = *message;
     push_varint(out, subject.len() as u64);
     push_varint(out, (time_ns << 1 ^ time_ns >> 63) as u64);
@@ -62,7 +62,7 @@ fn parse_entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
 }
 
 /// The first entry if it is a complete message. The end marker has sequence 0.
-fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
+pub(crate) fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
     parse_entry(entries).filter(|(message, _)| message.seq > 0)
 }
 

@@ -7,7 +7,7 @@ use super::{next_message, push_entry};
 use crate::api::{Effects, StreamContext};
 use crate::retention::Contents;
 use crate::sourcing::{SourcedMessage, Sourcing};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Store, Unreadable};
 
 /// Ends a batch of loaded messages.
 #[derive(Debug, Default, Deserialize)]
@@ -45,25 +45,26 @@ impl EndBatch {
     }
 }
 
-/// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done.
+/// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After an
+/// error, `out` holds the messages before the unreadable one.
 pub(crate) fn push_entries(
     store: &mut Store<impl BlockStorage>,
     from: u64,
     to: u64,
     bytes: usize,
     out: &mut Vec<u8>,
-) -> u64 {
+) -> Result<u64, Unreadable> {
     let mut next = store.next_from(from);
     while let Some(seq) = next.filter(|&seq| seq <= to) {
         if out.len() >= bytes {
-            return seq;
+            return Ok(seq);
         }
-        if let Some(message) = store.message(seq) {
+        if let Some(message) = store.message(seq)? {
             push_entry(out, &message);
         }
         next = store.next_from(seq + 1);
     }
-    0
+    Ok(0)
 }
 
 /// Proposes the complete messages at the start of `entries` and returns the bytes consumed.

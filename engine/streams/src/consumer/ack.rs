@@ -6,6 +6,9 @@ use natsfleet_core::subjects::reserved::REQUEUE;
 
 use crate::encoding::times::parse_duration;
 
+/// Smaller timestamps, which are before 2001, are placeholders in an ack subject that a client has built itself.
+const TIME_NS_MIN: i64 = 1_000_000_000_000_000_000;
+
 /// The delivery that an ack subject identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AckSubject<'a> {
@@ -14,6 +17,8 @@ pub(crate) struct AckSubject<'a> {
     pub(crate) seq: u64,
     pub(crate) consumer_seq: u64,
     pub(crate) deliveries: u64,
+    /// The message's timestamp, or 0 if the client has put something else there.
+    pub(crate) time_ns: i64,
 }
 
 impl<'a> AckSubject<'a> {
@@ -26,7 +31,8 @@ impl<'a> AckSubject<'a> {
         let consumer = tokens.next()?;
         let mut number = || std::str::from_utf8(tokens.next()?).ok()?.parse().ok();
         let (deliveries, seq, consumer_seq) = (number()?, number()?, number()?);
-        Some(Self { consumer, seq, consumer_seq, deliveries })
+        let time_ns = number().and_then(|time: u64| time.try_into().ok()).filter(|&time| time >= TIME_NS_MIN);
+        Some(Self { consumer, seq, consumer_seq, deliveries, time_ns: time_ns.unwrap_or(0) })
     }
 }
 
@@ -124,7 +130,7 @@ mod tests {
     #[test]
     fn parses_both_ack_subject_formats() {
         let delivery = Delivery { attempts: 2, seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b" };
-        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9, deliveries: 2 });
+        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9, deliveries: 2, time_ns: 0 });
         for prefix in [
             subject_prefix("S", "c", "", ""),
             subject_prefix("S", "c", "", "szMpdrwD"),

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// A shorter ack wait acts as this one. Otherwise a single message would be redelivered in every iteration.
+const ACK_WAIT_MIN_NS: i64 = 1_000_000;
+
 /// Where a consumer starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -163,6 +166,6 @@ impl ConsumerConfig {
             return i64::MAX; // the receiver recreates the consumer on a gap
         }
         let last = self.backoff.len().saturating_sub(1);
-        self.backoff.get((attempt.max(1) as usize - 1).min(last)).copied().unwrap_or(self.ack_wait)
+        self.backoff.get((attempt.max(1) as usize - 1).min(last)).copied().unwrap_or(self.ack_wait).max(ACK_WAIT_MIN_NS)
     }
 }

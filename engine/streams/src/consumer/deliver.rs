@@ -7,7 +7,7 @@ use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Store, Unreadable};
 
 /// Result of looking for the next message.
 enum Next {
@@ -21,8 +21,8 @@ enum Next {
     End,
 }
 
-/// Delay before retrying after a transient read error.
-const READ_RETRY_NS: i64 = 250_000_000;
+/// Delay before an unreadable message is tried again.
+const READ_RETRY_NS: i64 = 50_000_000;
 
 impl Consumer {
     /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
@@ -89,7 +89,7 @@ impl Consumer {
 
     #[inline]
     fn has_receiver(&mut self, now_ns: i64) -> bool {
-        if self.leader.wake_ns > now_ns {
+        if self.leader.wake_ns > now_ns || self.is_held() {
             return false;
         }
         if !self.config.is_push() {
@@ -191,8 +191,12 @@ impl Consumer {
         let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
         let is_new_pin = uses_pin && self.pin(&mut request, ctx);
         let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
-        let size =
-            if has_max_bytes { self.delivery_size(seq, is_redelivery, ctx.store).unwrap_or(0) as i64 } else { 0 };
+        let size = if has_max_bytes { self.delivery_size(seq, is_redelivery, ctx.store) } else { Ok(0) };
+        let Ok(size) = size.map(|size| size as i64) else {
+            self.leader.waiting.list.insert(at, request);
+            self.await_repair(ctx.now_ns);
+            return false;
+        };
         if has_max_bytes && size > request.bytes_left {
             let status = "409 Message Size Exceeds MaxBytes";
             status::send(ctx.out, account, &request.inbox, status, Some(request.remaining()));
@@ -257,7 +261,14 @@ impl Consumer {
         if seq > self.replay_to {
             return true;
         }
-        let Some(time_ns) = ctx.store.time_of(seq) else { return true };
+        let time_ns = match ctx.store.time_of(seq) {
+            Ok(Some(time_ns)) => time_ns,
+            Ok(None) => return true,
+            Err(_) => {
+                self.await_repair(ctx.now_ns);
+                return false;
+            }
+        };
         if self.leader.replayed_ns != 0 {
             let start_ns = self.leader.replay_sent_ns + (time_ns - self.leader.replayed_ns).max(0);
             if !self.can_start_at(start_ns, ctx.now_ns) {
@@ -269,11 +280,16 @@ impl Consumer {
     }
 
     /// Returns the size of a delivery as counted against a pull request's `max_bytes`.
-    fn delivery_size<B: BlockStorage>(&mut self, seq: u64, is_redelivery: bool, store: &mut Store<B>) -> Option<usize> {
+    fn delivery_size<B: BlockStorage>(
+        &mut self,
+        seq: u64,
+        is_redelivery: bool,
+        store: &mut Store<B>,
+    ) -> Result<usize, Unreadable> {
         let deliveries = self.position.pending.get(seq).map_or(1, |entry| u64::from(entry.deliveries()) + 1);
         let num_pending = self.num_pending(store).saturating_sub(u64::from(!is_redelivery));
         let numbers = [deliveries, seq, self.position.delivered.consumer + 1, num_pending];
-        let message = store.message(seq)?;
+        let Some(message) = store.message(seq)? else { return Ok(0) };
         let digits = |number: u64| number.checked_ilog10().map_or(1, |digits| digits as usize + 1);
         let reply = self.ack_prefix.len() + 4 + numbers.into_iter().map(digits).sum::<usize>();
         let content = match self.config.headers_only {
@@ -284,10 +300,10 @@ impl Consumer {
             }
             false => message.headers.len() + message.payload.len(),
         };
-        Some(reply + digits(message.time_ns.unsigned_abs()) + message.subject.len() + content)
+        Ok(reply + digits(message.time_ns.unsigned_abs()) + message.subject.len() + content)
     }
 
-    /// Sends a message and returns its size, or `None` if it cannot be read. A corrupt message is skipped.
+    /// Sends a message and returns its size, or `None` if it is gone or cannot be read.
     #[inline]
     fn send<B: BlockStorage>(
         &mut self,
@@ -297,12 +313,16 @@ impl Consumer {
         ctx: &mut ConsumerContext<'_, B>,
     ) -> Option<usize> {
         let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery));
-        let Some(message) = ctx.store.message(seq) else {
-            match ctx.store.take_unavailable() {
-                Some(_) => self.leader.wake_ns = ctx.now_ns + READ_RETRY_NS,
-                None => self.skip_message(seq, is_redelivery),
+        let message = match ctx.store.message(seq) {
+            Ok(Some(message)) => message,
+            Ok(None) => {
+                self.skip_message(seq, is_redelivery);
+                return None;
             }
-            return None;
+            Err(_) => {
+                self.await_repair(ctx.now_ns);
+                return None;
+            }
         };
         if is_redelivery {
             self.leader.redeliveries.pop_front();
@@ -311,7 +331,7 @@ impl Consumer {
         }
         let (config, now_ns) = (&self.config, ctx.now_ns);
         let due_ns = |deliveries| now_ns.saturating_add(config.ack_wait_for(deliveries));
-        let (consumer_seq, attempts) = self.position.deliver(seq, now_ns, due_ns);
+        let (consumer_seq, attempts) = self.position.deliver((seq, message.time_ns), now_ns, due_ns);
         if self.position.policy != AckPolicy::None {
             self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns(attempts));
         }
@@ -375,7 +395,13 @@ impl Consumer {
         }
     }
 
-    /// Skips a corrupt message.
+    /// Pauses delivery at an unreadable message, which is either repaired or declared lost and removed.
+    #[cold]
+    fn await_repair(&mut self, now_ns: i64) {
+        self.leader.wake_ns = now_ns + READ_RETRY_NS;
+    }
+
+    /// Moves past a message that the stream no longer has.
     #[cold]
     fn skip_message(&mut self, seq: u64, is_redelivery: bool) {
         if is_redelivery {

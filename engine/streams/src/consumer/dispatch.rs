@@ -1,5 +1,6 @@
 //! Finds the consumer that an inbound message addresses, passes the message on and wakes the consumer.
 
+use natsfleet_core::protocol::hold::{held_consumer, HoldMessage};
 use natsfleet_core::subjects::permissions::ReadScope;
 use natsfleet_core::subjects::reserved::WITHHELD;
 
@@ -16,7 +17,7 @@ impl Consumers {
         message: &InboundMessage<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        let Some(ack) = AckSubject::parse(message.subject) else { return };
+        let Some(ack) = AckSubject::parse(message.subject) else { return self.handle_hold(message, ctx) };
         let Some(consumer) = self.by_name(ack.consumer) else { return };
         let number = consumer.number;
         // Only the routers of an account that restricts reads return deliveries.
@@ -26,6 +27,18 @@ impl Consumers {
             consumer.handle_undelivered(delivered, ctx.now_ns);
         }
         self.wake(number);
+    }
+
+    #[cold]
+    fn handle_hold<B: BlockStorage>(&mut self, message: &InboundMessage<'_>, ctx: &mut ConsumerContext<'_, B>) {
+        let Some((name, hold)) = held_consumer(message.subject).zip(HoldMessage::parse(message.payload)) else {
+            return;
+        };
+        if let Some(consumer) = self.by_name(name) {
+            consumer.handle_hold(hold, ctx.recent_deliveries, ctx.now_ns);
+            let number = consumer.number;
+            self.wake(number);
+        }
     }
 
     pub(crate) fn handle_pull<B: BlockStorage>(

@@ -131,6 +131,7 @@ impl Consumer {
             return status::send(ctx.out, account, inbox, "408 Request Timeout", Some(request.remaining()));
         }
         self.leader.requests = self.leader.requests.wrapping_add(1).max(1);
+        request.is_held = self.leader.holds.covers(inbox);
         request.number = self.leader.requests;
         self.leader.waiting.list.push_back(request);
     }
@@ -156,6 +157,8 @@ impl Consumer {
         }
         self.leader.active_ns = ctx.now_ns;
         match AckKind::parse(message.payload) {
+            AckKind::Next(body) if self.is_for_lost_message(ack) => self.handle_pull(body, message, ctx),
+            kind if kind != AckKind::Requeue && self.is_for_lost_message(ack) => confirm_ack(message.reply, ctx),
             AckKind::Ack => {
                 self.sample(ack, ctx);
                 self.accept_ack(ack, message.reply, ctx);
@@ -175,6 +178,17 @@ impl Consumer {
             AckKind::Requeue => self.handle_requeue(message.reply, ctx),
             AckKind::Unknown => confirm_ack(message.reply, ctx),
         }
+    }
+
+    /// Returns whether the ack is for a message that the stream has lost, and whose sequence a later one has taken.
+    #[inline]
+    fn is_for_lost_message(&self, ack: &AckSubject<'_>) -> bool {
+        let pending = &self.position.pending;
+        let covered = pending.get(ack.seq).or_else(|| match self.config.ack_policy {
+            AckPolicy::All => pending.iter().take_while(|entry| entry.seq < ack.seq).last(),
+            _ => None,
+        });
+        covered.is_some_and(|entry| (1..entry.time_ns).contains(&ack.time_ns))
     }
 
     /// Queues all pending messages for redelivery in stream order, for an MQTT session that may have missed some.
@@ -305,7 +319,7 @@ impl Consumer {
         }
         let (consumer_seq, seq) = parse_last_sequences(message.headers);
         if seq <= self.position.delivered.stream {
-            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq, deliveries: 1 }, b"", ctx);
+            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq, deliveries: 1, time_ns: 0 }, b"", ctx);
         }
     }
 

@@ -10,7 +10,9 @@ mod dead_letter;
 mod deliver;
 mod dispatch;
 mod handlers;
+mod holds;
 mod info;
+mod invariants;
 mod number_list;
 mod pacing;
 mod pending;
@@ -43,6 +45,7 @@ use crate::encoding::binary::{push_string, Reader};
 use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};
+use holds::Holds;
 use pending::PARKED;
 use position::Position;
 use priority_groups::Pin;
@@ -94,6 +97,7 @@ struct LeaderState {
     requests: u32,
     push: PushState,
     pacing: pacing::Pacing,
+    holds: Holds,
     pin: Option<Pin>,
     /// The last search for a receiver found no message to deliver up to this sequence.
     scanned_to: u64,
@@ -249,6 +253,7 @@ impl Consumer {
         }
         if config.deliver_subject != previous.deliver_subject {
             leader.push.reset_window();
+            leader.holds = Holds::default();
             let pending: Vec<u64> = position.pending.iter().map(|entry| entry.seq).collect();
             pending.into_iter().for_each(|seq| self.queue_redelivery(seq));
         }
@@ -335,7 +340,7 @@ impl Consumer {
         if !ctx.is_leader {
             self.leader.delivered_ns = ctx.time_ns;
         }
-        let mut removed = Vec::new();
+        let (mut removed, delivered) = (Vec::new(), self.position.delivered);
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
@@ -352,6 +357,11 @@ impl Consumer {
         }
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
+        if ctx.is_leader && self.position.delivered != delivered {
+            // The leader restarted its consumers, after a clock step, while this record was being committed.
+            self.leader.num_pending = None;
+            self.start_missing_timers(ctx.time_ns);
+        }
     }
 
     /// Notes the time of an ack that another replica received.

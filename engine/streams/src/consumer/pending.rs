@@ -17,6 +17,8 @@ pub(super) struct PendingEntry {
     pub(super) seq: u64,
     /// Consumer sequence of the first delivery.
     pub(super) consumer_seq: u64,
+    /// The message's timestamp, or 0 if this process has not delivered it.
+    pub(super) time_ns: i64,
     /// Delivery attempts, of which `undelivered` reached no subscriber.
     pub(super) attempts: u32,
     pub(super) undelivered: u32,
@@ -39,6 +41,7 @@ impl PendingEntry {
         Self {
             seq,
             consumer_seq,
+            time_ns: 0,
             attempts: 1,
             undelivered: 0,
             unrecorded: 0,
@@ -54,6 +57,11 @@ impl PendingEntry {
     /// Returns whether a delivery has been committed. Replicated state may depend only on such entries.
     pub(super) fn is_committed(&self) -> bool {
         self.attempts > self.unrecorded
+    }
+
+    /// Returns whether neither a timer, a redelivery nor an ack is under way. On a leader, that must not last.
+    pub(super) fn is_forgotten(&self) -> bool {
+        self.due_ns == PARKED && !self.queued && !self.ack_proposed
     }
 
     /// Returns the duration of the redelivery timer.
@@ -82,6 +90,13 @@ impl Pending {
     /// Returns the number of pending messages, excluding those whose ack is being replicated.
     pub(super) fn num_ack_pending(&self) -> usize {
         self.live - self.ack_proposed
+    }
+
+    /// Returns whether the entries are in order and the counters match them.
+    pub(super) fn is_consistent(&self) -> bool {
+        self.list.iter().is_sorted_by(|entry, next| entry.seq < next.seq)
+            && self.live == self.iter().count()
+            && self.ack_proposed == self.iter().filter(|entry| entry.ack_proposed).count()
     }
 
     #[inline]

@@ -105,7 +105,13 @@ impl Position {
 
     /// Records a delivery on the leader. Returns its consumer sequence and delivery count.
     #[inline]
-    pub(super) fn deliver(&mut self, seq: u64, now_ns: i64, due_ns: impl FnOnce(u32) -> i64) -> (u64, u32) {
+    pub(super) fn deliver(
+        &mut self,
+        (seq, time_ns): (u64, i64),
+        now_ns: i64,
+        due_ns: impl FnOnce(u32) -> i64,
+    ) -> (u64, u32) {
+        debug_assert!(self.committed.stream <= self.delivered.stream, "the log is ahead of the deliveries");
         self.delivered.consumer += 1;
         let consumer_seq = self.delivered.consumer;
         let is_redelivery = seq <= self.delivered.stream;
@@ -119,14 +125,19 @@ impl Position {
             if let Some(entry) = self.pending.get_mut(seq) {
                 entry.attempts += 1;
                 entry.unrecorded += 1;
-                (entry.sent_ns, entry.delay_ns) = (now_ns, 0);
+                (entry.time_ns, entry.sent_ns, entry.delay_ns) = (time_ns, now_ns, 0);
                 entry.due_ns = due_ns(entry.deliveries());
                 entry.queued = false;
                 return (consumer_seq, entry.deliveries());
             }
         }
-        let entry =
-            PendingEntry { unrecorded: 1, sent_ns: now_ns, due_ns: due_ns(1), ..PendingEntry::new(seq, consumer_seq) };
+        let entry = PendingEntry {
+            time_ns,
+            unrecorded: 1,
+            sent_ns: now_ns,
+            due_ns: due_ns(1),
+            ..PendingEntry::new(seq, consumer_seq)
+        };
         self.pending.insert(entry);
         (consumer_seq, 1)
     }

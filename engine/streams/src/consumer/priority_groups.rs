@@ -56,17 +56,19 @@ impl Consumer {
     ) -> Option<usize> {
         let policy = self.config.priority_policy;
         match policy {
-            PriorityPolicy::None => return Some(0),
+            PriorityPolicy::None => return self.leader.waiting.list.iter().position(|request| !request.is_held),
             PriorityPolicy::Prioritized => return self.leader.waiting.highest_priority(),
             PriorityPolicy::Overflow | PriorityPolicy::PinnedClient => {}
         }
         let num_pending = self.num_pending(ctx.store) + u64::from(is_redelivery);
         for _ in 0..self.leader.waiting.list.len() {
-            if self.is_eligible(self.leader.waiting.list.front()?, num_pending) {
+            let first = self.leader.waiting.list.front()?;
+            let is_eligible = self.is_eligible(first, num_pending);
+            if is_eligible && !first.is_held {
                 return Some(0);
             }
             let request = self.leader.waiting.list.pop_front()?;
-            if request.pin.is_empty() {
+            if is_eligible || request.pin.is_empty() {
                 self.leader.waiting.list.push_back(request);
             } else {
                 let remaining = Some(request.remaining());

@@ -95,6 +95,14 @@ impl Consumer {
         }
     }
 
+    /// Starts the ack wait of pending messages that nothing else would redeliver.
+    pub(super) fn start_missing_timers(&mut self, now_ns: i64) {
+        for entry in self.position.pending.iter_mut().filter(|entry| entry.is_forgotten()) {
+            entry.due_ns = now_ns.saturating_add(entry.wait_ns(&self.config));
+            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
+        }
+    }
+
     /// Keeps the time left on each timer after the wall clock was stepped.
     pub(crate) fn shift_timers(&mut self, step_ns: i64) {
         for entry in self.position.pending.iter_mut().filter(|entry| entry.sent_ns != 0) {

@@ -15,6 +15,8 @@ use crate::store::{BlockStorage, Store};
 
 /// A deadline that never expires.
 pub(super) const NEVER: i64 = i64::MAX;
+/// Shorter heartbeat intervals are raised to this, so that one request cannot keep the stream worker busy.
+const HEARTBEAT_MIN_NS: i64 = 10_000_000;
 /// After a request has waited this long, the router watches its inbox. Most are served sooner and need no watch.
 const WATCH_DELAY_NS: i64 = 20_000_000;
 /// The watch is renewed at this interval, before it expires in the router.
@@ -60,6 +62,8 @@ pub(super) struct PullRequest {
     pub(super) min_pending: u64,
     pub(super) min_ack_pending: u64,
     pub(super) priority: u8,
+    /// A router holds the inbox, so the request is passed over.
+    pub(super) is_held: bool,
     /// The requester's encoded `ReadScope`, unless it may read every subject.
     pub(super) read_scope: Option<Box<[u8]>>,
 }
@@ -79,6 +83,7 @@ impl PullRequest {
         check_limits(&options, config).map_err(|limit| format!("409 Exceeded {limit}"))?;
         check_priority(&options, config, is_json).map_err(|reason| format!("400 Bad Request - {reason}"))?;
         let after = |wait: i64| if wait > 0 { now_ns.saturating_add(wait) } else { NEVER };
+        let heartbeat_ns = if options.idle_heartbeat > 0 { options.idle_heartbeat.max(HEARTBEAT_MIN_NS) } else { 0 };
         Ok(Self {
             number: 0,
             inbox: inbox.into(),
@@ -87,14 +92,15 @@ impl PullRequest {
             delivered: 0,
             no_wait: options.no_wait,
             expires_ns: if options.expires < 0 { now_ns } else { after(options.expires) },
-            heartbeat_ns: options.idle_heartbeat,
-            heartbeat_due_ns: after(options.idle_heartbeat),
+            heartbeat_ns,
+            heartbeat_due_ns: after(heartbeat_ns),
             watch_due_ns: after(WATCH_DELAY_NS),
             group: options.group.into(),
             pin: options.id.into(),
             min_pending: options.min_pending.max(0) as u64,
             min_ack_pending: options.min_ack_pending.max(0) as u64,
             priority: if is_json { options.priority as u8 } else { u8::MAX },
+            is_held: false,
             read_scope: None,
         })
     }
@@ -182,9 +188,14 @@ pub(super) struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// Returns the index of the first request with the lowest priority number.
+    /// Returns the index of the first request with the lowest priority number among those that are not held.
     pub(super) fn highest_priority(&self) -> Option<usize> {
-        self.list.iter().enumerate().min_by_key(|(_, request)| request.priority).map(|(at, _)| at)
+        self.list
+            .iter()
+            .enumerate()
+            .filter(|(_, request)| !request.is_held)
+            .min_by_key(|(_, request)| request.priority)
+            .map(|(at, _)| at)
     }
 
     /// Returns the total remaining batch size of all requests.
@@ -213,9 +224,16 @@ mod tests {
         for (body, batch) in [("", 1), ("2", 2), ("other", 1), ("{}", 0), (r#"{"batch":3,"x":1}"#, 3)] {
             assert_eq!(PullRequest::parse(body.as_bytes(), b"i", &config, 0).unwrap().messages_left, batch, "{body}");
         }
-        let request =
-            PullRequest::parse(br#"{"batch":1,"expires":100,"idle_heartbeat":50}"#, b"i", &config, 7).unwrap();
-        assert_eq!((request.expires_ns, request.heartbeat_due_ns), (107, 57));
+        let body = br#"{"batch":1,"expires":100000000,"idle_heartbeat":50000000}"#;
+        let request = PullRequest::parse(body, b"i", &config, 7).unwrap();
+        assert_eq!((request.expires_ns, request.heartbeat_due_ns), (100_000_007, 50_000_007));
+    }
+
+    #[test]
+    fn heartbeats_have_a_minimum_interval() {
+        let body = br#"{"batch":1,"expires":100000000,"idle_heartbeat":7}"#;
+        let request = PullRequest::parse(body, b"i", &ConsumerConfig::default(), 0).unwrap();
+        assert_eq!((request.heartbeat_ns, request.heartbeat_due_ns), (10_000_000, 10_000_000));
     }
 
     #[test]

@@ -48,6 +48,11 @@ impl RecentDeliveries {
         self.list.get(number.checked_sub(self.first)? as usize).copied()
     }
 
+    /// Returns the latest delivery of a message.
+    pub(crate) fn latest_of(&self, consumer: u32, seq: u64) -> Option<DeliveryRef> {
+        self.list.iter().rev().find(|entry| (entry.consumer, entry.seq) == (consumer, seq)).copied()
+    }
+
     /// Returns the latest delivery of a message, once. Its pull request is not named, because another subscriber of the
     /// inbox may still wait for it.
     pub(crate) fn take_returned(&mut self, consumer: u32, seq: u64) -> Option<DeliveryRef> {

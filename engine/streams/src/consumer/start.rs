@@ -59,5 +59,5 @@ fn last_match<B: BlockStorage>(filter: &mut Filter, store: &mut Store<B>) -> Opt
 }
 
 fn seq_at_start_time<B: BlockStorage>(config: &ConsumerConfig, store: &mut Store<B>) -> u64 {
-    store.seq_at(parse_time(&config.opt_start_time).unwrap_or(i64::MIN)).unwrap_or(store.totals().last_seq + 1)
+    store.pinned_seq_at(parse_time(&config.opt_start_time).unwrap_or(i64::MIN)).unwrap_or(store.totals().last_seq + 1)
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::config::AckPolicy;
 use super::position::SequencePair;
-use super::pull::{NEVER, WATCH_RENEW_NS};
+use super::pull::{PullRequest, NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
 use crate::api::Address;
 use crate::store::BlockStorage;
@@ -13,6 +13,9 @@ use crate::store::BlockStorage;
 const RECORD_DELAY_NS: i64 = 250_000_000;
 /// A consumer that could deliver but has not for this long is reported as stuck.
 const STUCK_NS: i64 = 5_000_000_000;
+/// An inactive consumer that has not been deleted is reported again, but no sooner than this. Each report starts a
+/// deletion, so a tiny `inactive_threshold` would otherwise keep the JetStream role busy.
+const INACTIVE_REPEAT_MIN_NS: i64 = 1_000_000_000;
 
 impl Consumer {
     /// Returns the next timer deadline, or [`NEVER`].
@@ -30,6 +33,7 @@ impl Consumer {
             heartbeat,
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
+            self.leader.holds.due_ns(),
             self.pin_due_ns(),
             self.idle_due_ns(),
         ]
@@ -93,10 +97,11 @@ impl Consumer {
             let event = json!({"what": "resumed", "consumer": self.name, "pause_until": self.config.pause_until});
             ctx.out.events.push(event.to_string());
         }
+        self.expire_holds(now_ns);
         self.expire_pin(ctx);
         if self.idle_due_ns() <= now_ns {
             ctx.out.events.push(json!({"what": "inactive", "consumer": self.name}).to_string());
-            self.leader.active_ns = now_ns; // reported again if the consumer is not deleted
+            self.leader.active_ns = now_ns + (INACTIVE_REPEAT_MIN_NS - self.config.inactive_threshold).max(0);
         }
         self.detect_stall(ctx);
     }
@@ -173,6 +178,9 @@ impl Consumer {
         if !self.config.is_push() && self.leader.waiting.list.is_empty() {
             return Some("no client is pulling");
         }
+        if self.is_held() {
+            return Some("a route, gateway or leafnode on the way to the client is blocked");
+        }
         if push.is_stalled() {
             return Some("a flow control request is not answered");
         }
@@ -189,7 +197,8 @@ impl Consumer {
         {
             return Some("max_ack_pending is reached");
         }
-        let is_eligible = |request| self.is_eligible(request, self.leader.num_pending.unwrap_or(0));
+        let is_eligible =
+            |request: &PullRequest| !request.is_held && self.is_eligible(request, self.leader.num_pending.unwrap_or(0));
         if !self.config.is_push() && !self.leader.waiting.list.iter().any(is_eligible) {
             return Some("no pull request meets the priority policy");
         }

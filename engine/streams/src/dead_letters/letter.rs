@@ -6,7 +6,6 @@ use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::headers::{fields, push_line, push_number};
 use crate::encoding::times::format_time;
 use crate::entry::InboundMessage;
-use crate::query::with_read_check;
 use crate::store::{BlockStorage, Store};
 
 const HEADER_PREFIX: &[u8] = b"Natsfleet-Dead-Letter-";
@@ -59,7 +58,8 @@ impl Letter {
         let GiveUpRecord { seq, deliveries, .. } = *record;
         let subject = store.subject_of(seq).and_then(|subject| store.subject(subject));
         let subject = subject.map(|subject| subject.name().to_vec()).unwrap_or_default();
-        let message = store.peek(seq);
+        // Without a copy, the letter holds the message in the stream and waits until it can be read.
+        let message = store.message(seq).unwrap_or_default();
         let time_ns = message.as_ref().map_or(0, |message| message.time_ns);
         let copy = message
             .filter(|_| may_copy)
@@ -91,15 +91,10 @@ impl Letter {
         if let Some(copy) = &self.copy {
             return self.encode(batch, origin, self.time_ns, &copy.headers, Some(&copy.payload));
         }
-        if self.lacks_content(store) {
-            return self.encode(batch, origin, self.time_ns, b"", None);
+        match store.message(self.seq).map_err(|unreadable| Unsendable::Unreadable(unreadable.to_string()))? {
+            Some(message) => self.encode(batch, origin, message.time_ns, message.headers, Some(message.payload)),
+            None => self.encode(batch, origin, self.time_ns, b"", None),
         }
-        let encoded = with_read_check(store, |store| {
-            let message = store.message(self.seq)?;
-            Some(self.encode(batch, origin, message.time_ns, message.headers, Some(message.payload)))
-        });
-        let unreadable = |cause: &str| Unsendable::Unreadable(format!("cannot read message {}: {cause}", self.seq));
-        encoded.map_err(|error| unreadable(&error.description))?.ok_or_else(|| unreadable("it is corrupt"))?
     }
 
     fn encode(

@@ -281,7 +281,7 @@ impl Candidate<'_> {
         // Cancelling purges the subject, so it must not hold ordinary messages.
         let is_schedule = self.staged().subject(cancelled).map(|staged| staged.is_schedule).or_else(|| {
             let last = contents.store().subject_by_name(cancelled)?.last;
-            Some(ScheduleHeaders::parse(contents.store_mut().message(last)?.headers).pattern.is_some())
+            Some(ScheduleHeaders::parse(contents.store_mut().pinned(last)?.headers).pattern.is_some())
         });
         require(is_schedule != Some(false), ErrorCode::SchedulerInvalid)
     }

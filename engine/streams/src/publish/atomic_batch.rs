@@ -106,6 +106,11 @@ impl AtomicBatches {
         commit(&batch.messages, is_end, ingest, contents, ctx)
     }
 
+    /// Returns the staged messages of a batch, as intake records.
+    pub(super) fn staged(&self, id: &[u8]) -> &[u8] {
+        self.batches.get(id).map_or(&[], |batch| &batch.messages)
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.batches.len() as u64
     }

@@ -125,7 +125,7 @@ impl Counter {
     /// Returns `None` if the subject's last message is not a valid counter.
     pub(super) fn load(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<Self> {
         match store.subject_by_name(subject).map(|subject| subject.last) {
-            Some(last) => store.message(last).and_then(|message| Self::parse(message.headers, message.payload)),
+            Some(last) => store.pinned(last).and_then(|message| Self::parse(message.headers, message.payload)),
             None => Some(Self::default()),
         }
     }
@@ -167,7 +167,7 @@ fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option
     let Some(last) = store.subject_by_name(subject).map(|subject| subject.last) else {
         return Some(BigInt::default());
     };
-    let payload = store.message(last)?.payload;
+    let payload = store.pinned(last)?.payload;
     BigInt::parse(payload.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?)
 }
 

@@ -11,6 +11,7 @@ mod fast_batch;
 mod format1;
 mod ingest;
 mod pub_ack;
+mod reads;
 mod records;
 mod republish;
 mod schedules;

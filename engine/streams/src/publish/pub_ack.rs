@@ -58,7 +58,7 @@ impl PubAckWriter {
         }
         let counter_payload = match outcome {
             PublishOutcome::Stored(seq) if ctx.config.allow_msg_counter => {
-                store.message(*seq).map(|m| m.payload.to_vec())
+                store.pinned(*seq).map(|m| m.payload.to_vec())
             }
             PublishOutcome::Counted(_, payload) => Some(payload.clone()),
             _ => None,

@@ -36,7 +36,8 @@ impl Republisher {
         store: &mut Store<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
-        let Some(message) = store.message(seq) else { return };
+        // The newest message is in memory, so reading it cannot fail.
+        let Ok(Some(message)) = store.message(seq) else { return };
         self.transform.apply(message.subject, &mut |bound| ctx.rng.below(bound), &mut self.subject);
         if !is_valid_literal(&self.subject) {
             return;

@@ -102,8 +102,9 @@ pub(super) fn check_cancellation<'a>(
 pub(crate) fn due_records(contents: &mut Contents<impl BlockStorage>, now_ns: i64, bytes_max: usize) -> Vec<u8> {
     let (schedules, store) = contents.schedules_mut();
     let mut records = Vec::new();
+    schedules.retry_restarts(store);
     for (due_ns, firing) in schedules.due(now_ns).take(FIRINGS_MAX) {
-        // The store reports an unreadable message. Its schedule stays due.
+        // A schedule with an unreadable message stays due until that is repaired.
         if push_firing(&mut records, firing, due_ns, now_ns, store).is_some() && records.len() >= bytes_max {
             break;
         }
@@ -118,12 +119,14 @@ fn push_firing(
     now_ns: i64,
     store: &mut Store<impl BlockStorage>,
 ) -> Option<()> {
-    let (subject, definition) = store.message(firing.seq).map(|m| (m.subject.to_vec(), m.headers.to_vec()))?;
+    let (subject, definition) = store.message(firing.seq).ok()?.map(|m| (m.subject.to_vec(), m.headers.to_vec()))?;
     let schedule = ScheduleHeaders::parse(&definition);
     let pattern = schedule.parse_pattern()?;
+    // A restored schedule has not been validated, and its target would go into protocol lines.
+    let target = schedule.target.filter(|target| is_valid_literal(target))?;
     let next = pattern.repeats().then(|| pattern.format(pattern.next_ns(due_ns, now_ns)));
     let sampled = schedule.source.and_then(|source| store.subject_by_name(source)).map(|source| source.last);
-    let content = store.message(sampled.unwrap_or(firing.seq))?;
+    let content = store.message(sampled.unwrap_or(firing.seq)).ok()??;
     let is_directive = |name: &[u8]| {
         name.starts_with(HEADER_PREFIX)
             || name.starts_with(b"Nats-Expected-")
@@ -139,8 +142,11 @@ fn push_firing(
             }
         }
     });
-    let (subject, payload) = (schedule.target?, content.payload);
-    let message = InboundMessage { subject, headers: &headers, payload, ..InboundMessage::default() };
+    // The header is what advances the schedule. If it cannot carry the subject, as with a leading form feed that is
+    // trimmed, the same occurrence would fire without end.
+    ScheduleHeaders::parse(&headers).scheduler.filter(|&scheduler| scheduler == subject)?;
+    let message =
+        InboundMessage { subject: target, headers: &headers, payload: content.payload, ..InboundMessage::default() };
     PublisherRecord::Fire(firing, message).write(records);
     Some(())
 }

@@ -128,12 +128,11 @@ pub(crate) fn check_discard_new(
     if config.max_msgs > 0 && (totals.messages + staged.messages) as i64 >= config.max_msgs && oldest.is_none() {
         return full("messages");
     }
-    if config.max_bytes > 0 && (totals.bytes + staged.bytes + size) as i64 > config.max_bytes {
-        let message = oldest.and_then(|seq| store.message(seq));
-        let parts = message.map(|m| (m.subject.len(), m.headers.len(), m.payload.len()));
-        if parts.is_none_or(|(subject, headers, payload)| store.message_size(subject, headers, payload) < size) {
-            return full("bytes");
-        }
+    if config.max_bytes > 0
+        && (totals.bytes + staged.bytes + size) as i64 > config.max_bytes
+        && oldest.and_then(|seq| store.size_of(seq)).is_none_or(|replaced| replaced < size)
+    {
+        return full("bytes");
     }
     Ok(())
 }

@@ -3,12 +3,12 @@
 use natsfleet_core::subjects::permissions::ReadScope;
 
 use super::message_get::find_message;
-use super::{with_read_check, GetRequest};
+use super::GetRequest;
 use crate::api::{StreamContext, API_LEVEL};
 use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
-use crate::store::{BlockStorage, Filter, Message, Store};
+use crate::store::{BlockStorage, Filter, Message, Store, Unreadable};
 
 /// Maximum subjects in a `multi_last` result.
 const SUBJECTS_MAX: usize = 1024;
@@ -40,6 +40,24 @@ impl Freshness {
     }
 }
 
+/// Why a request ends without its answer.
+enum Failure {
+    Status(&'static str),
+    Unreadable(Unreadable),
+}
+
+impl From<&'static str> for Failure {
+    fn from(status: &'static str) -> Self {
+        Self::Status(status)
+    }
+}
+
+impl From<Unreadable> for Failure {
+    fn from(unreadable: Unreadable) -> Self {
+        Self::Unreadable(unreadable)
+    }
+}
+
 /// Progress through a batch response.
 struct BatchPosition {
     pending: u64,
@@ -54,26 +72,31 @@ impl BatchPosition {
 }
 
 /// Responds to a direct get request with messages or a status. Takes the replica's freshness and returns the answer's.
+/// Sends nothing if the answer needs a message that cannot be read.
 pub(crate) fn direct_get(
     inbound: &InboundMessage<'_>,
     freshness: Freshness,
     store: &mut Store<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
-) -> Freshness {
+) -> Result<Freshness, Unreadable> {
     let (reply, (stream, subject)) = (inbound.reply, split_subject(inbound.subject));
     let freshness = if stream == ctx.config.name.as_bytes() { freshness } else { Freshness::Mirror };
     if reply.is_empty() {
-        return freshness;
+        return Ok(freshness);
     }
     let scope = ReadScope::find(inbound.headers).filter(|&scope| scope != ReadScope::ALL);
-    let result = parse_request(inbound, subject).and_then(|request| {
-        with_read_check(store, |store| Responder { store, ctx, reply, freshness, scope }.serve(&request, subject))
-            .unwrap_or(Err("500 Storage Unavailable"))
-    });
-    if let Err(status) = result {
-        Responder { store, ctx, reply, freshness, scope }.send_status(status, |_| {});
+    let start = ctx.out.outgoing.len();
+    let mut responder = Responder { store, ctx, reply, freshness, scope };
+    match parse_request(inbound, subject).map_err(Failure::from).and_then(|request| responder.serve(&request, subject))
+    {
+        Ok(()) => {}
+        Err(Failure::Status(status)) => responder.send_status(status, |_| {}),
+        Err(Failure::Unreadable(unreadable)) => {
+            ctx.out.outgoing.truncate(start);
+            return Err(unreadable);
+        }
     }
-    freshness
+    Ok(freshness)
 }
 
 /// Serves one request.
@@ -87,7 +110,7 @@ struct Responder<'a, 'c, B: BlockStorage> {
 }
 
 impl<B: BlockStorage> Responder<'_, '_, B> {
-    fn serve(&mut self, request: &GetRequest, subject: &[u8]) -> Result<(), &'static str> {
+    fn serve(&mut self, request: &GetRequest, subject: &[u8]) -> Result<(), Failure> {
         self.check_filters(request, subject)?;
         if !request.multi_last.is_empty() {
             return self.send_multi_last(request);
@@ -96,12 +119,12 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             return self.send_batch(request);
         }
         let seq = match subject {
-            [] => find_message(self.store, request),
+            [] => find_message(self.store, request)?,
             subject => self.store.last_matching(subject),
         };
         let seq = seq.ok_or(NOT_FOUND)?;
         self.check_readable(seq)?;
-        self.send_message(seq, request.no_hdr, None).map(|_| ()).ok_or(NOT_FOUND)
+        self.send_message(seq, request.no_hdr, None).map(drop)
     }
 
     /// Rejects a filter that selects no readable subject, so that the answer does not reveal whether a message exists.
@@ -119,24 +142,24 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
     }
 
     /// Returns the first sequence at or after a time, which may not be assigned yet.
-    fn seq_from(&mut self, time_ns: i64) -> u64 {
-        self.store.seq_at(time_ns).unwrap_or(self.store.totals().last_seq.saturating_add(1))
+    fn seq_from(&mut self, time_ns: i64) -> Result<u64, Unreadable> {
+        Ok(self.store.seq_at(time_ns)?.unwrap_or(self.store.totals().last_seq.saturating_add(1)))
     }
 
     /// Sends the last message of each matching subject, in sequence order.
-    fn send_multi_last(&mut self, request: &GetRequest) -> Result<(), &'static str> {
+    fn send_multi_last(&mut self, request: &GetRequest) -> Result<(), Failure> {
         let up_to = match (request.up_to_time_ns, request.up_to_seq) {
-            (Some(time_ns), _) => self.seq_from(time_ns) - 1,
+            (Some(time_ns), _) => self.seq_from(time_ns)? - 1,
             (None, 0) => self.store.totals().last_seq,
             (None, seq) => seq,
         };
         let filter = Filter::new(request.multi_last.iter().map(String::as_bytes));
         let mut found = self.store.last_per_subject(&filter, up_to);
         if found.len() > SUBJECTS_MAX {
-            return Err("413 Too Many Results");
+            return Err("413 Too Many Results".into());
         }
         if found.is_empty() {
-            return Err("404 No Results");
+            return Err("404 No Results".into());
         }
         found.retain(|&seq| seq >= request.seq);
         let total = found.len() as u64;
@@ -151,13 +174,13 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
     }
 
     /// Sends a batch of matching messages, then an end-of-batch status. A negative `batch` only counts them.
-    fn send_batch(&mut self, request: &GetRequest) -> Result<(), &'static str> {
+    fn send_batch(&mut self, request: &GetRequest) -> Result<(), Failure> {
         let subjects = Some(request.next_by_subj.as_bytes()).filter(|subject| !subject.is_empty());
         let mut filter = Filter::new(subjects);
-        let start = request.start_time_ns.map_or(request.seq, |time_ns| self.seq_from(time_ns));
+        let start = request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns))?;
         let position = match self.store.count(&mut filter, start) {
             pending if request.batch < 0 => BatchPosition { pending, last_seq: 0 },
-            0 => return Err(NOT_FOUND),
+            0 => return Err(NOT_FOUND.into()),
             total => self.send_all(total, request, request.no_hdr, |store, last_seq| {
                 store.next(&mut filter, start.max(last_seq.checked_add(1)?))
             })?,
@@ -174,7 +197,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         request: &GetRequest,
         omit_headers: bool,
         mut next_after: impl FnMut(&mut Store<B>, u64) -> Option<u64>,
-    ) -> Result<BatchPosition, &'static str> {
+    ) -> Result<BatchPosition, Failure> {
         let mut position = BatchPosition { pending: total, last_seq: 0 };
         let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes.min(BYTES_MAX) };
         let limit = if request.batch > 0 { request.batch } else { i64::MAX };
@@ -182,7 +205,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             let Some(seq) = next_after(self.store, position.last_seq) else { break };
             self.check_readable(seq)?;
             position.pending = position.pending.saturating_sub(1);
-            let size = self.send_message(seq, omit_headers, Some(&position)).unwrap_or(0);
+            let size = self.send_message(seq, omit_headers, Some(&position))?;
             position.last_seq = seq;
             if size >= bytes_left {
                 break;
@@ -193,9 +216,9 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
     }
 
     /// Sends a message and returns the size that counts towards `max_bytes`.
-    fn send_message(&mut self, seq: u64, omit_headers: bool, position: Option<&BatchPosition>) -> Option<i64> {
+    fn send_message(&mut self, seq: u64, omit_headers: bool, position: Option<&BatchPosition>) -> Result<i64, Failure> {
         let address = self.ctx.address();
-        let message = self.store.message(seq)?;
+        let message = self.store.message(seq)?.ok_or(NOT_FOUND)?;
         let mut builder = self.ctx.out.begin_message(address);
         builder.subject(|out| out.extend_from_slice(self.reply));
         if !omit_headers {
@@ -212,7 +235,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             builder.headers(|out| push_with(out, b"", |out| self.freshness.push_header(out)));
         }
         builder.payload(|out| out.extend_from_slice(message.payload));
-        Some((message.subject.len() + message.headers.len() + message.payload.len()) as i64)
+        Ok((message.subject.len() + message.headers.len() + message.payload.len()) as i64)
     }
 
     fn send_status(&mut self, status: &str, push_headers: impl FnOnce(&mut Vec<u8>)) {

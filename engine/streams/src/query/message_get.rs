@@ -6,32 +6,32 @@ use super::GetRequest;
 use crate::api::ApiError;
 use crate::encoding::times::format_time;
 use crate::error_codes::ErrorCode;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, Store, Unreadable};
 
 /// Returns the sequence that a request selects.
-pub(super) fn find_message(store: &mut Store<impl BlockStorage>, request: &GetRequest) -> Option<u64> {
+pub(super) fn find_message(
+    store: &mut Store<impl BlockStorage>,
+    request: &GetRequest,
+) -> Result<Option<u64>, Unreadable> {
     if !request.last_by_subj.is_empty() {
-        return store.last_matching(request.last_by_subj.as_bytes());
+        return Ok(store.last_matching(request.last_by_subj.as_bytes()));
     }
     let from = match request.start_time_ns {
         Some(time_ns) => store.seq_at(time_ns)?,
-        None => request.seq,
+        None => Some(request.seq),
     };
-    if !request.next_by_subj.is_empty() {
-        return store.next(&mut Filter::new([request.next_by_subj.as_bytes()]), from);
-    }
-    match request.start_time_ns {
-        Some(_) => Some(from),
-        None => store.subject_of(from).map(|_| from),
-    }
+    Ok(from.and_then(|from| match request.next_by_subj.as_bytes() {
+        [] => store.subject_of(from).map(|_| from),
+        filter => store.next(&mut Filter::new([filter]), from),
+    }))
 }
 
 pub(crate) fn get_message(store: &mut Store<impl BlockStorage>, request: &GetRequest) -> Result<Value, ApiError> {
     if !request.has_selector() || request.has_conflicting_selectors() || request.batch > 0 || request.max_bytes > 0 {
         return Err(ErrorCode::BadRequest.into());
     }
-    let message = find_message(store, request).and_then(|seq| store.message(seq));
-    let message = message.ok_or_else(|| ApiError::from(ErrorCode::MessageNotFound))?;
+    let seq = find_message(store, request)?.ok_or(ErrorCode::MessageNotFound)?;
+    let message = store.message(seq)?.ok_or(ErrorCode::MessageNotFound)?;
     let mut object = Map::new();
     object.insert("subject".to_string(), String::from_utf8_lossy(message.subject).into());
     object.insert("seq".to_string(), message.seq.into());

@@ -5,10 +5,15 @@ use serde_json::{json, Map, Value};
 
 use crate::api::StreamConfig;
 use crate::encoding::times::format_time;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, Lost, Store};
 
 /// Maximum subjects per page of stream info.
 const SUBJECTS_MAX: usize = 100_000;
+/// Maximum listed deleted sequences. A gap costs nothing to store, so a stream of two messages can have billions.
+/// `natsfleet migrate` relies on a complete list up to this length.
+const DELETED_MAX: usize = 1_000_000;
+/// Maximum listed lost sequences. They are in every response, so the list is shorter.
+const LOST_MAX: usize = 10_000;
 
 /// Options of a stream info request.
 #[derive(Debug, Default, Deserialize)]
@@ -19,6 +24,12 @@ pub(crate) struct InfoRequest {
     offset: usize,
 }
 
+/// Returns the `lost` object of a stream's state, if it has one.
+pub(crate) fn lost_info(lost: &Lost) -> Option<Value> {
+    (!lost.seqs.is_empty())
+        .then(|| json!({"msgs": lost.seqs.iter().take(LOST_MAX).collect::<Vec<_>>(), "bytes": lost.bytes}))
+}
+
 pub(crate) fn stream_info(
     store: &mut Store<impl BlockStorage>,
     config: &StreamConfig,
@@ -27,7 +38,7 @@ pub(crate) fn stream_info(
 ) -> Value {
     let totals = store.totals();
     let is_new = totals.last_seq == 0;
-    let first_time_ns = store.time_of(totals.first_seq).unwrap_or(i64::MIN);
+    let first_time_ns = store.first_time_ns();
     let mut state = Map::new();
     let mut add = |name: &str, value: Value| state.insert(name.to_string(), value);
     add("messages", totals.messages.into());
@@ -44,11 +55,11 @@ pub(crate) fn stream_info(
         }
         if missing > 0 && request.deleted_details {
             let gaps = store.gaps().into_iter().flat_map(|(from, to)| from..=to);
-            add("deleted", gaps.collect::<Vec<u64>>().into());
+            add("deleted", gaps.take(DELETED_MAX).collect());
         }
     }
-    if !store.lost().is_empty() {
-        add("lost", json!({"msgs": store.lost(), "bytes": 0}));
+    if let Some(lost) = lost_info(store.lost()) {
+        add("lost", lost);
     }
     let (mut total, mut offset, mut limit) = (0, 0, 0);
     if !request.subjects_filter.is_empty() {

@@ -25,8 +25,9 @@ pub(super) struct Background {
 
 impl Replica {
     /// Returns whether a message may depend on unsynced state. A forwarded `Join` does not, and must not become stale.
+    /// Nor does `TimeoutNow`, with which a leader whose disk hangs hands over.
     fn must_hold(&self, envelope: &Envelope) -> bool {
-        self.is_unsynced() && !matches!(envelope.message, Message::ForwardedJoin { .. })
+        self.is_unsynced() && !matches!(envelope.message, Message::ForwardedJoin { .. } | Message::TimeoutNow)
     }
 
     fn is_unsynced(&self) -> bool {
@@ -49,6 +50,11 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Returns whether a WAL write is in flight. Call `ready` when the storage has completed it.
     pub fn is_writing(&self) -> bool {
         self.wal.is_writing()
+    }
+
+    /// Returns the size of the write in flight.
+    pub fn writing_bytes(&self) -> usize {
+        self.wal.writing_bytes()
     }
 
     /// Returns whether a `remove` is not durable yet.

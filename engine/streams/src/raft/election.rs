@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::log::{Entry, EntryType};
 use super::message::Message;
 use super::progress::LeaderState;
+use super::quorum_recovery::epoch;
 use super::replica::{Context, RaftState, Replica};
 use super::types::PeerId;
 
@@ -46,10 +47,21 @@ impl Replica {
         self.due_ns = ctx.now_ns + rank as u64 * step_ns + u64::from(ctx.rng.below(step_ns as u32));
     }
 
-    /// Runs the heartbeat or election timer if it is due.
+    /// Returns when `tick` next has work, or `u64::MAX` if no timer runs.
+    pub fn next_due_ns(&self) -> u64 {
+        match self.quiesced {
+            true => u64::MAX,
+            false => self.due_ns.min(self.recovery.repeat_due_ns()),
+        }
+    }
+
+    /// Runs the timer that is due, if any.
     pub fn tick(&mut self, ctx: &mut Context<'_>) {
-        if self.quiesced || ctx.now_ns < self.due_ns {
+        if self.quiesced {
             return;
+        }
+        if ctx.now_ns < self.due_ns {
+            return self.repeat_recovery_requests(ctx);
         }
         if self.leader_state().is_some() {
             return self.tick_heartbeat(ctx);
@@ -215,7 +227,13 @@ impl Replica {
         ctx: &mut Context<'_>,
     ) {
         if term > self.term && !(pre_vote && granted) {
-            return self.become_follower(term, None, ctx);
+            let has_missed_recovery = epoch(term) > epoch(self.term);
+            self.become_follower(term, None, ctx);
+            if has_missed_recovery {
+                // The timeout asks the new leader for admission, and tells the replicas that still follow this one.
+                self.shorten_election_timeout(ctx);
+            }
+            return;
         }
         let expected = if pre_vote && granted { self.term + 1 } else { self.term };
         let RaftState::Candidate { pre_vote: in_pre_vote, votes } = &mut self.state else { return };
@@ -243,6 +261,8 @@ impl Replica {
         let last = self.log.last_index();
         // An elected leader has all committed entries, including those its stream has applied.
         self.commit = self.commit.max(self.applying_index.min(last));
+        // After a recovery, the log can end before what the previous leader reported.
+        self.min_matched = self.min_matched.min(last);
         let mut leader_state = LeaderState {
             term_start: last + 1,
             send_heartbeat: true,

@@ -1,7 +1,7 @@
 //! Replica health: whether a replica counts towards its group's durability.
 
 use super::replica::{RaftState, Replica};
-use super::types::GroupId;
+use super::types::{GroupId, PeerId};
 use super::MultiRaft;
 use crate::wal::WalFiles;
 
@@ -58,6 +58,17 @@ impl Replica {
 }
 
 impl<F: WalFiles> MultiRaft<F> {
+    /// Returns whether the group may have elected another leader without this replica's knowledge.
+    ///
+    /// Followers time out up to a heartbeat interval before this node does. After a silence, the first packets can be
+    /// old ones that were queued ahead of the news of an election.
+    pub fn is_isolated(&self, group: GroupId, now_ns: u64) -> bool {
+        let is_in_contact = |peer: PeerId| self.nodes.is_in_contact(peer.node, now_ns, self.settings.heartbeat_ns);
+        self.replicas
+            .get(&group)
+            .is_some_and(|replica| replica.leader_state().is_none() || !replica.members().has_quorum(is_in_contact))
+    }
+
     /// The replicas on this node that are not caught-up voters with a leader.
     pub fn unhealthy(&self, now_ns: u64) -> impl Iterator<Item = (GroupId, Unhealthy)> + '_ {
         self.replicas.iter().filter_map(move |(group, replica)| Some((*group, replica.health(now_ns).err()?)))

@@ -159,9 +159,9 @@ impl Replica {
         ctx: &mut Context<'_>,
     ) {
         let (group, last, compacted) = (self.group, self.log.last_index(), self.log.compacted());
-        let Some(progress) = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(from)) else {
-            return;
-        };
+        // A round that has not begun would confirm later reads in advance.
+        let leader_state = self.leader_state_mut().filter(|leader_state| round <= leader_state.round);
+        let Some(progress) = leader_state.and_then(|leader_state| leader_state.progress_mut(from)) else { return };
         progress.last_contact_ns = ctx.now_ns;
         progress.round = progress.round.max(round);
         if let Some(matched) = matched.filter(|matched| *matched <= last) {

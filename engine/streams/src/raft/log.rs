@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::invariants::{require, Checked};
 use crate::wal::LogPosition;
 
 /// The type of a log entry.
@@ -47,14 +48,16 @@ pub struct Slot {
     pub data: Option<Arc<Vec<u8>>>,
 }
 
-/// Contiguous entries after the compacted index, up to which the stream has a checkpoint.
+/// Contiguous entries after the compacted index, up to which the stream has a checkpoint. Terms never decrease
+/// from one index to the next.
 #[derive(Debug, Default)]
 pub struct RaftLog {
     compacted: u64,
     compacted_term: u64,
     slots: VecDeque<Slot>,
-    /// No entry before this index has a cached payload.
+    /// No entry before this index has a cached payload. `compacted < first_cached <= last_index() + 1`.
     first_cached: u64,
+    /// The total size of the cached payloads.
     cached_bytes: usize,
     /// The WAL segment of each dropped entry.
     released: Vec<u64>,
@@ -93,6 +96,11 @@ impl RaftLog {
         self.slots.get(usize::try_from(at).ok()?)
     }
 
+    /// Iterates over the entries with their indexes.
+    pub fn slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
+        (self.compacted + 1..).zip(&self.slots)
+    }
+
     fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
         let at = index.checked_sub(self.compacted + 1)?;
         self.slots.get_mut(usize::try_from(at).ok()?)
@@ -109,6 +117,7 @@ impl RaftLog {
 
     /// Appends an entry and returns its index.
     pub fn push(&mut self, entry: Entry) -> u64 {
+        debug_assert!(entry.term >= self.last_term(), "term {} follows {}", entry.term, self.last_term());
         self.cached_bytes += entry.data.len();
         self.slots.push_back(Slot {
             term: entry.term,
@@ -145,6 +154,7 @@ impl RaftLog {
 
     /// Drops entries up to `index`, which the stream has checkpointed.
     pub fn compact(&mut self, index: u64) {
+        debug_assert!(index <= self.last_index(), "compaction to {index} passes {}", self.last_index());
         while self.compacted < index {
             let Some(slot) = self.slots.pop_front() else { return };
             (self.compacted, self.compacted_term) = (self.compacted + 1, slot.term);
@@ -189,8 +199,25 @@ impl RaftLog {
 
     /// Returns the indexes of entries stored in `segment` or an older one.
     pub fn indexes_up_to_segment(&self, segment: u64) -> impl Iterator<Item = u64> + '_ {
-        let indexed = self.slots.iter().zip(self.compacted + 1..);
-        indexed.filter(move |(slot, _)| (1..=segment).contains(&slot.position.segment)).map(|(_, index)| index)
+        self.slots().filter(move |(_, slot)| (1..=segment).contains(&slot.position.segment)).map(|(index, _)| index)
+    }
+
+    /// Checks the order of the terms and the accounting of cached payloads.
+    pub fn check_invariants(&self) -> Checked {
+        require(
+            self.compacted < self.first_cached && self.first_cached <= self.last_index() + 1,
+            "compacted < first_cached <= last + 1",
+        )?;
+        let (mut term, mut cached_bytes) = (self.compacted_term, 0);
+        for (index, slot) in self.slots() {
+            require(std::mem::replace(&mut term, slot.term) <= slot.term, "terms never decrease along the log")?;
+            if let Some(data) = &slot.data {
+                require(index >= self.first_cached, "no entry before first_cached is cached")?;
+                require(data.len() == slot.bytes as usize, "a cached payload has its recorded length")?;
+                cached_bytes += data.len();
+            }
+        }
+        require(cached_bytes == self.cached_bytes, "cached_bytes is the size of the cached payloads")
     }
 }
 

@@ -11,6 +11,8 @@ use crate::encoding::binary::{Reader, Writer};
 /// Encoding overhead of an `Append`, and of each entry in it.
 const APPEND_HEADER_BYTES: usize = 80;
 const ENTRY_HEADER_BYTES: usize = 13;
+/// No group ever reaches this term or index, and counting on from it cannot overflow.
+const COUNTER_MAX: u64 = 1 << 62;
 
 /// A message with its sender and receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -195,6 +197,17 @@ impl Envelope {
                 writer.u32(*number);
             }
         }
+    }
+
+    /// Returns whether the terms and indexes that the receiver would adopt are in range.
+    pub fn is_in_range(&self) -> bool {
+        let highest = match &self.message {
+            Message::Append(append) => append.entries.iter().map(|entry| entry.term).max().unwrap_or(0),
+            Message::InstallSnapshot(chunk) if chunk.index_term > self.term => return false,
+            Message::InstallSnapshot(chunk) => chunk.index,
+            _ => 0,
+        };
+        highest.max(self.term) <= COUNTER_MAX
     }
 
     /// Decodes a message sent between the given nodes. Returns `None` if it is malformed.

@@ -30,6 +30,7 @@ mod catch_up;
 mod election;
 mod eviction;
 mod health;
+mod invariants;
 mod leader;
 mod log;
 mod membership;
@@ -50,6 +51,7 @@ mod transport;
 mod types;
 
 pub use health::Unhealthy;
+pub use invariants::BrokenInvariant;
 pub use multi::MultiRaft;
 pub use quorum_recovery::epoch;
 pub use reads::ReadTicket;

@@ -148,6 +148,7 @@ impl<F: WalFiles> MultiRaft<F> {
             notices: &mut self.notices,
         };
         let result = action(replica, &mut ctx);
+        debug_assert_eq!(replica.check_indexes(), Ok(()), "group {group}: {}", replica.describe_indexes());
         if !replica.dirty {
             replica.dirty = true;
             self.dirty.push(group);
@@ -161,6 +162,17 @@ impl<F: WalFiles> MultiRaft<F> {
         self.with_replica(group, now_ns, |replica, ctx| {
             replica.resume(applied, ctx);
             replica.start(ctx);
+        });
+    }
+
+    /// Undoes `start` for a stream that cannot apply the entry after `applied`. The replica still stores entries and
+    /// votes, but it neither leads nor serves reads.
+    pub fn stop(&mut self, group: GroupId, applied: u64, now_ns: u64) {
+        self.with_replica(group, now_ns, |replica, ctx| {
+            (replica.started, replica.applying_index) = (false, applied);
+            if replica.leader_state().is_some() {
+                replica.become_follower(replica.term, None, ctx);
+            }
         });
     }
 
@@ -343,7 +355,10 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Records that the stream has checkpointed up to `index`, so the log can be compacted.
     pub fn set_checkpoint(&mut self, group: GroupId, index: u64, now_ns: u64) {
-        self.with_replica(group, now_ns, |replica, _| replica.checkpoint = replica.checkpoint.max(index));
+        self.with_replica(group, now_ns, |replica, _| {
+            // A stream that has outlived its log can be ahead of a replica that was created anew.
+            replica.checkpoint = replica.checkpoint.max(index.min(replica.applying_index));
+        });
     }
 
     /// Responds to `SnapshotEvent::ChunkRequested`. `chunk.index` is the last applied entry that the snapshot includes.
@@ -374,6 +389,7 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         while let Some(envelope) = Envelope::decode(&mut reader, node, self.settings.node) {
             match envelope.message {
+                _ if !envelope.is_in_range() => {}
                 Message::Survey { round } if envelope.to.storage_epoch != 0 && self.settings.knows_probes => {
                     self.handle_probe(&envelope, round, now_ns)
                 }
@@ -385,6 +401,7 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Wakes quiesced leaders to probe the node. If it restarted, it no longer leads any group.
     fn handle_node_return(&mut self, node: u32, restarted: bool, now_ns: u64) {
         self.notices.extend(restarted.then_some(Notice::Restarted { node }));
+        self.nodes.greet(node, now_ns);
         for group in self.groups_with_node(node) {
             self.with_replica(group, now_ns, |replica, ctx| match replica.leader_state().is_some() {
                 true => replica.mark_unconfirmed(node, ctx),
@@ -426,7 +443,7 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         let heartbeat_due_ns = self.nodes.send_heartbeats(now_ns, self.settings.heartbeat_ns);
         while let Some(group) = self.timers.pop_due(now_ns) {
-            match self.replicas.get(&group).map_or(u64::MAX, |replica| replica.due_ns) {
+            match self.replicas.get(&group).map_or(u64::MAX, |replica| replica.next_due_ns()) {
                 // The next `ready` schedules the group again.
                 due_ns if now_ns >= due_ns => _ = self.with_replica(group, now_ns, |replica, ctx| replica.tick(ctx)),
                 due_ns => self.timers.schedule(group, due_ns),

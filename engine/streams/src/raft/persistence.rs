@@ -6,8 +6,11 @@ use super::log::{EntryType, RaftLog, Slot};
 use super::membership::ConfState;
 use super::replica::Replica;
 use super::types::{GroupId, Notice, PeerId};
+use super::MultiRaft;
 use crate::encoding::binary::{Reader, Writer};
-use crate::wal::{encode_record, read_u32, LogPosition, Record, RecoveryEvent, PREAMBLE_BYTES};
+use crate::wal::{
+    encode_record, read_u32, LogPosition, Record, RecoveryEvent, WalFiles, PREAMBLE_BYTES, WHOLE_SEGMENT,
+};
 
 /// A replica's complete persistent state, except its entries.
 const HARD_STATE: u32 = 1;
@@ -20,6 +23,8 @@ const GROUP_TABLE: u32 = 3;
 const ENTRY: u32 = 16;
 /// An entry copied out of an evicted segment.
 const MOVED: u32 = 32;
+/// The end of a range of lost entries that may be empty: what followed the last surviving record is unknown.
+const UNKNOWN_END: u64 = u64::MAX;
 
 pub fn entry_record_kind(entry_type: EntryType, moved: bool) -> u32 {
     entry_type as u32 + if moved { MOVED } else { ENTRY }
@@ -84,6 +89,11 @@ struct GroupReplay {
     serial: u32,
     /// Records are missing since the last hard state.
     gap: bool,
+    /// The hard state that followed the latest missing records, with its term. They may have overwritten entries of
+    /// earlier terms.
+    after_gap: Option<(LogPosition, u64)>,
+    /// Records are missing, and no hard state has followed.
+    has_skipped: bool,
     /// Number of corrupt ranges before the group's last record.
     corruptions: u32,
     slots: BTreeMap<u64, Slot>,
@@ -97,6 +107,8 @@ pub struct WalReplay {
     corruptions: u32,
     /// The last recorded storage epoch, and the number of corrupt ranges before it.
     storage_epoch: (u32, u32),
+    /// The segment before the oldest one.
+    starts_after: Option<u64>,
     pub notices: Vec<Notice>,
     /// An intact record that only a later release can have written.
     pub unknown_kind: Option<u32>,
@@ -119,6 +131,7 @@ impl WalReplay {
                 self.corruptions += u32::from(to as usize > PREAMBLE_BYTES);
                 self.notices.push(Notice::Corrupt { segment, from: from.into(), to: to.into() });
             }
+            RecoveryEvent::StartsAfter { segment } => self.starts_after = Some(segment),
             RecoveryEvent::Quarantined { segment } => self.notices.push(Notice::Quarantined { segment }),
             RecoveryEvent::TornWrite { segment, from } => {
                 self.notices.push(Notice::TornWrite { segment, from: from.into() })
@@ -141,8 +154,13 @@ impl WalReplay {
         let replay = self.groups.entry(record.group).or_default();
         replay.corruptions = self.corruptions;
         replay.gap |= first || record.serial != replay.serial.wrapping_add(1);
+        // The hard state at the start of a segment repeats the serial.
+        replay.has_skipped |= !first && record.serial.wrapping_sub(replay.serial) > 1;
         replay.serial = record.serial;
         if record.kind == HARD_STATE {
+            if std::mem::take(&mut replay.has_skipped) {
+                replay.after_gap = Some((position, record.term));
+            }
             if let Some(state) = HardState::read(record) {
                 replay.set_hard_state(state, record.term);
             }
@@ -179,6 +197,11 @@ impl WalReplay {
     pub fn finish(self, node: u32) -> (Vec<RecoveredReplica>, Vec<Notice>) {
         let mut notices = self.notices;
         let corruptions = self.corruptions;
+        if let Some(segment) = self.starts_after.filter(|_| self.groups.values().any(GroupReplay::lacks_first_entry)) {
+            if corruptions == 0 {
+                notices.push(Notice::Corrupt { segment, from: 0, to: WHOLE_SEGMENT.into() });
+            }
+        }
         let groups = self.groups.into_iter();
         (groups.map(|(group, replay)| replay.finish(group, node, corruptions, &mut notices)).collect(), notices)
     }
@@ -195,7 +218,20 @@ impl GroupReplay {
         self.state = state;
     }
 
+    fn lacks_first_entry(&self) -> bool {
+        self.state.stable > self.state.compacted && !self.slots.contains_key(&(self.state.compacted + 1))
+    }
+
+    /// Returns whether an entry may have been overwritten by one that is missing.
+    fn may_have_stale_entry(&self) -> bool {
+        let Some((gap, term)) = self.after_gap else { return false };
+        let is_before = |slot: &Slot| (slot.position.segment, slot.position.offset) < (gap.segment, gap.offset);
+        self.slots.values().any(|slot| is_before(slot) && slot.term < term)
+    }
+
     fn finish(mut self, group: GroupId, node: u32, corruptions: u32, notices: &mut Vec<Notice>) -> RecoveredReplica {
+        let may_lack_tail = self.corruptions < corruptions;
+        let mut corrupt = self.gap || may_lack_tail || self.may_have_stale_entry();
         let HardState { storage_epoch, vote, stable, compacted, compacted_term, members } = self.state;
         let latest = self.members.last_key_value().map_or(&members, |(_, latest)| latest);
         let sole_voter = latest.voters.first().filter(|peer| latest.voters.len() == 1 && peer.node == node);
@@ -204,10 +240,10 @@ impl GroupReplay {
         // members, the replica is reset then.
         let is_stateless = storage_epoch == 0;
         let me = sole_voter.filter(|_| is_stateless).unwrap_or(PeerId { node, storage_epoch });
-        let alone = sole_voter == Some(me);
+        // A sole voter that has taken a new peer ID still holds the only copy.
+        let alone = sole_voter.is_some();
         let first = self.slots.first_key_value().map_or(0, |(index, _)| index.saturating_sub(1));
         let compacted = if is_stateless { first } else { compacted };
-        let mut corrupt = self.gap || self.corruptions < corruptions;
         let mut entries = RaftLog::new(compacted, compacted_term);
         let last = self.slots.last_key_value().map_or(compacted, |(index, _)| *index).max(stable);
         let mut lost: Option<(u64, u64)> = None;
@@ -228,6 +264,9 @@ impl GroupReplay {
             entries.push_recovered(slot.unwrap_or(placeholder));
         }
         notices.extend(lost.map(|(first, last)| Notice::EntriesLost { group, first, last }));
+        if alone && may_lack_tail {
+            notices.push(Notice::EntriesLost { group, first: last + 1, last: UNKNOWN_END });
+        }
         let mut replica = Replica::new(group, me, members, entries);
         replica.members.extend(self.members);
         replica.term = self.term.max(replica.term);
@@ -235,6 +274,56 @@ impl GroupReplay {
         (replica.serial, replica.stable_serial) = (self.serial, self.serial);
         replica.hard_state_dirty = corrupt;
         RecoveredReplica { replica, corrupt: corrupt && !alone }
+    }
+}
+
+/// What the caller needs to act on damage to the WAL, or to the only copy of a group (ADR-0047).
+impl<F: WalFiles> MultiRaft<F> {
+    /// Gives a new peer ID to each sole voter that may have lost its newest records. They may have added members, so it
+    /// resumes only through a quorum recovery. Call after `open`. Returns whether the WAL is damaged at all.
+    pub fn distrust_damaged_sole_voters(&mut self, now_ns: u64) -> bool {
+        for notice in std::mem::take(&mut self.notices) {
+            match notice {
+                Notice::EntriesLost { group, last: UNKNOWN_END, .. } => self.renew_peer_id(group, now_ns),
+                notice => self.notices.push(notice),
+            }
+        }
+        self.notices.iter().any(|notice| matches!(notice, Notice::Corrupt { .. } | Notice::Quarantined { .. }))
+    }
+
+    /// Makes a replica a non-member that keeps its log.
+    pub fn renew_peer_id(&mut self, group: GroupId, now_ns: u64) {
+        self.with_replica(group, now_ns, |replica, ctx| {
+            replica.become_follower(replica.term, None, ctx);
+            replica.me.storage_epoch = (ctx.rng.next_u64() >> 32) as u32 | 1;
+            (replica.vote, replica.hard_state_dirty) = (PeerId::default(), true);
+        });
+    }
+
+    /// Ends this replica's leadership, if any. A sole voter is elected again at once.
+    pub fn step_down(&mut self, group: GroupId, now_ns: u64) {
+        self.with_replica(group, now_ns, |replica, ctx| {
+            replica.become_follower(replica.term, None, ctx);
+            replica.role = None;
+            replica.start(ctx);
+        });
+    }
+
+    /// Returns the first entry after `applied` that the log cannot deliver, because it is compacted or lost.
+    pub fn first_missing_entry(&self, group: GroupId, applied: u64) -> Option<u64> {
+        let log = &self.replicas.get(&group)?.log;
+        (applied + 1..=log.last_index())
+            .find(|index| log.slot(*index).is_none_or(|slot| slot.entry_type == EntryType::Lost))
+    }
+
+    /// Returns the number of the newest segment.
+    pub fn newest_segment(&self) -> Option<u64> {
+        self.wal.before_newest(0)
+    }
+
+    /// Returns the segments that were found damaged since the last call. `flush_wal` replaces them.
+    pub fn find_damaged_segments(&mut self) -> BTreeSet<u64> {
+        self.wal.find_damage()
     }
 }
 
@@ -312,6 +401,28 @@ mod tests {
         wal.state(4);
         assert!(!wal.read(&[], None).0.corrupt);
         assert!(wal.read(&[2], None).0.corrupt, "the hard state reveals the missing entry");
+    }
+
+    #[test]
+    fn entry_is_not_trusted_if_its_replacement_may_be_missing() {
+        let mut wal = FakeWal::new(&[1, 2, 3]);
+        wal.state(0);
+        (1..=3).for_each(|index| wal.entry(index, 1));
+        wal.entry(3, 2);
+        wal.replica.term = 2;
+        wal.state(3);
+        assert!(!wal.read(&[], None).0.corrupt);
+        assert!(wal.read(&[4], Some(4)).0.corrupt, "entry 3 of term 1 would stand in for that of term 2");
+    }
+
+    #[test]
+    fn sole_voter_reports_that_its_tail_may_be_lost() {
+        let mut wal = FakeWal::new(&[1]);
+        wal.state(0);
+        (1..=3).for_each(|index| wal.entry(index, 1));
+        let (recovered, notices) = wal.read(&[3], Some(3));
+        assert!(!recovered.corrupt);
+        assert_eq!(notices.last(), Some(&Notice::EntriesLost { group: 3, first: 3, last: UNKNOWN_END }));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::invariants::{require, Checked};
 use super::membership::ConfState;
 use super::types::PeerId;
 
@@ -23,7 +24,7 @@ pub enum ProgressState {
 /// A snapshot being sent to a follower.
 #[derive(Debug, Clone)]
 pub struct OutgoingSnapshot {
-    /// Last included index; set with chunk 0.
+    /// Last included index; set with chunk 0. From then on, `compacted <= index <= commit`.
     pub index: u64,
     pub term: u64,
     pub members: ConfState,
@@ -37,19 +38,22 @@ pub struct OutgoingSnapshot {
 #[derive(Debug, Clone)]
 pub struct Progress {
     pub peer: PeerId,
-    /// Highest index known to be durable on the follower.
+    /// Highest index known to be durable on the follower. It never decreases.
     pub matched: u64,
-    /// Next index to send.
+    /// Next index to send. `matched < next <= last + 1`, where `last` is the leader's last index.
     pub next: u64,
     pub last_contact_ns: u64,
     /// The follower has confirmed `matched` since its node last reconnected.
     pub confirmed: bool,
-    /// Latest ReadIndex round that the follower acknowledged.
+    /// Latest ReadIndex round that the follower acknowledged; at most the leader's.
     pub round: u64,
-    /// Commit index last sent to the follower.
+    /// Commit index last sent to the follower; at most the leader's.
     pub sent_commit: u64,
     pub state: ProgressState,
+    /// The last index and the size of each unacknowledged message. The indexes ascend, and lie strictly between
+    /// `matched` and `next`. Empty while probing.
     inflights: VecDeque<(u64, usize)>,
+    /// The sum of the sizes in `inflights`.
     inflight_bytes: usize,
 }
 
@@ -124,6 +128,17 @@ impl Progress {
             _ => None,
         }
     }
+
+    /// Checks the rules that do not depend on the leader's log.
+    pub fn check_invariants(&self) -> Checked {
+        let in_flight = self.inflights.iter().map(|(last, _)| *last);
+        let indexes = [self.matched].into_iter().chain(in_flight).chain([self.next]);
+        require(indexes.is_sorted_by(|one, next| one < next), "matched < each index in flight < next")?;
+        let bytes: usize = self.inflights.iter().map(|(_, bytes)| bytes).sum();
+        require(bytes == self.inflight_bytes, "inflight_bytes is the size of the messages in flight")?;
+        let is_probing = matches!(self.state, ProgressState::Probe { .. });
+        require(!is_probing || self.inflights.is_empty(), "nothing is pipelined while probing")
+    }
 }
 
 /// A read waiting for a quorum to confirm leadership.
@@ -137,6 +152,7 @@ pub struct ReadIndexRequest {
 /// State that only a leader has.
 #[derive(Debug, Clone, Default)]
 pub struct LeaderState {
+    /// One for each member of the latest configuration, except the leader.
     pub followers: Vec<Progress>,
     /// Index of this term's first entry. The leader may serve once it is committed.
     pub term_start: u64,

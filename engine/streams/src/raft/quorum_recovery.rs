@@ -5,6 +5,12 @@
 //! of the term. A unanimous vote overlaps every surviving quorum, so the winner has every committed entry that any of
 //! them has. Its first entry makes them the voters. Only replicas with an entry from the current epoch campaign in
 //! normal elections.
+//!
+//! The survey and the vote each need an answer from every node, so one lost packet would cost the whole attempt. Both
+//! are therefore repeated to the nodes that are reachable and have not answered.
+
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +25,8 @@ use crate::wal::WalFiles;
 const EPOCH_SHIFT: u32 = 32;
 /// An epoch starts at a random term below this, so that two independent rescues do not write entries of the same term.
 const INITIAL_TERM_RANGE: u32 = 1 << 24;
+/// Limit on the repetitions of one survey or vote request. A node without an open replica never answers.
+const REPEATS_MAX: u8 = 4;
 
 /// Returns the recovery epoch of `term`: the number of recoveries started before it.
 pub fn epoch(term: u64) -> u64 {
@@ -52,6 +60,20 @@ struct Rescue {
     until_ns: u64,
 }
 
+/// When to repeat the survey or the vote requests.
+#[derive(Debug, Clone, Copy)]
+struct Repeat {
+    due_ns: u64,
+    left: u8,
+}
+
+impl Repeat {
+    /// Returns the next of `left` repetitions.
+    fn next(left: u8, ctx: &Context<'_>) -> Option<Self> {
+        Some(Self { due_ns: ctx.now_ns + ctx.settings.heartbeat_ns, left: left.checked_sub(1)? })
+    }
+}
+
 /// A replica's quorum recovery state. Not persisted.
 #[derive(Debug, Default)]
 pub struct Recovery {
@@ -60,8 +82,11 @@ pub struct Recovery {
     rescue: Option<Rescue>,
     /// Identifies the open survey.
     round: Option<u64>,
+    /// The other nodes that the open survey was sent to.
+    surveyed: Vec<u32>,
     responses: BTreeMap<PeerId, SurveyResponse>,
     highest_term: u64,
+    repeat: Option<Repeat>,
     /// The replicas that must all vote for this one; empty in an ordinary election.
     pub electorate: Vec<PeerId>,
     /// The replica is inactive until the caller has quarantined its data.
@@ -71,9 +96,14 @@ pub struct Recovery {
 impl Recovery {
     /// Ends the survey and the election.
     pub fn cancel(&mut self) {
-        self.round = None;
+        (self.round, self.repeat) = (None, None);
         self.responses.clear();
         self.electorate.clear();
+    }
+
+    /// Returns when `Replica::repeat_recovery_requests` next has work.
+    pub fn repeat_due_ns(&self) -> u64 {
+        self.repeat.map_or(u64::MAX, |repeat| repeat.due_ns)
     }
 }
 
@@ -163,20 +193,48 @@ impl Replica {
         responses.insert(self.me, self.survey_response(0, false));
         let nodes: BTreeSet<u32> =
             responses.values().flat_map(|response| response.members.target_nodes.iter().copied()).collect();
+        let is_stuck = is_stuck(&responses);
         if was_open
+            && is_stuck
             && self.is_complete(&nodes, &responses, ctx)
-            && is_stuck(&responses)
             && most_up_to_date(&responses) == Some(self.me)
         {
             self.campaign_for_recovery(responses.into_keys().collect(), ctx);
             return true;
         }
-        let round = ctx.rng.next_u64();
-        self.recovery.round = Some(round);
-        for node in nodes.into_iter().filter(|node| *node != self.me.node) {
-            self.send(PeerId { node, storage_epoch: 0 }, Message::Survey { round }, ctx);
+        self.recovery.round = Some(ctx.rng.next_u64());
+        self.recovery.surveyed = nodes.into_iter().filter(|node| *node != self.me.node).collect();
+        // The survey that accompanies an ordinary election is not worth repeating.
+        if is_stuck && (was_open || self.is_from_earlier_epoch()) {
+            self.recovery.repeat = Repeat::next(REPEATS_MAX, ctx);
         }
+        self.send_recovery_requests(|_| true, ctx);
         false
+    }
+
+    /// Sends the open survey or vote request to the nodes that `include` selects, unless they have answered.
+    fn send_recovery_requests(&self, include: impl Fn(u32) -> bool, ctx: &mut Context<'_>) {
+        let Recovery { round, surveyed, responses, electorate, .. } = &self.recovery;
+        if let Some(round) = *round {
+            let is_silent = |node: u32| responses.keys().all(|peer| peer.node != node);
+            for &node in surveyed.iter().filter(|node| include(**node) && is_silent(**node)) {
+                self.send(PeerId { node, storage_epoch: 0 }, Message::Survey { round }, ctx);
+            }
+        } else if let RaftState::Candidate { votes, .. } = &self.state {
+            let (last, last_term) = (self.log.last_index(), self.log.last_term());
+            let is_silent = |peer: PeerId| votes.iter().all(|(voter, _)| *voter != peer);
+            for &peer in electorate.iter().filter(|peer| include(peer.node) && is_silent(**peer)) {
+                self.send(peer, Message::RequestVote { pre_vote: false, forced: false, last, last_term }, ctx);
+            }
+        }
+    }
+
+    /// Repeats the unanswered requests of a recovery, if that is due.
+    pub(super) fn repeat_recovery_requests(&mut self, ctx: &mut Context<'_>) {
+        let Some(repeat) = self.recovery.repeat.filter(|repeat| ctx.now_ns >= repeat.due_ns) else { return };
+        self.recovery.repeat = Repeat::next(repeat.left, ctx);
+        let (nodes, now_ns) = (ctx.nodes, ctx.now_ns);
+        self.send_recovery_requests(|node| nodes.is_alive(node, now_ns), ctx);
     }
 
     /// Returns whether every replica worth waiting for has responded.
@@ -215,13 +273,10 @@ impl Replica {
         (self.vote, self.hard_state_dirty) = (self.me, true);
         self.state = RaftState::Candidate { pre_vote: false, votes: vec![(self.me, true)] };
         self.reset_election_timeout(ctx);
-        let (last, last_term) = (self.log.last_index(), self.log.last_term());
         // Report before requesting votes, so that a crash cannot hide the recovery.
-        ctx.notices.push(Notice::Recovered { group: self.group, last });
-        for &peer in electorate.iter().filter(|peer| **peer != self.me) {
-            self.send(peer, Message::RequestVote { pre_vote: false, forced: false, last, last_term }, ctx);
-        }
-        self.recovery.electorate = electorate;
+        ctx.notices.push(Notice::Recovered { group: self.group, last: self.log.last_index() });
+        (self.recovery.electorate, self.recovery.repeat) = (electorate, Repeat::next(REPEATS_MAX, ctx));
+        self.send_recovery_requests(|_| true, ctx);
         if self.recovery.electorate.len() == 1 {
             self.become_leader(ctx);
         }

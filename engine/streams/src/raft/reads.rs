@@ -7,7 +7,11 @@
 //! A probe is a `Survey` addressed to a peer instead of a node. A leader that predates probes responds with its last
 //! index, which is a valid read index too.
 
+#[cfg(test)]
+mod tests;
+
 use super::health::Unhealthy;
+use super::invariants::{require, Checked};
 use super::membership::ConfState;
 use super::message::{Envelope, Message};
 use super::quorum_recovery::SurveyResponse;
@@ -26,12 +30,25 @@ pub struct ReadTicket(u64);
 /// A replica's pending reads, and whether it should receive more.
 #[derive(Debug, Default)]
 pub struct Reads {
+    /// The last read that has arrived.
     requested: ReadTicket,
+    /// The last read that may be served. `confirmed < round.covers <= requested`.
     confirmed: ReadTicket,
     round: Option<Round>,
     is_readable: bool,
     behind_since_ns: Option<u64>,
     leaderless_since_ns: Option<u64>,
+}
+
+impl Reads {
+    /// Checks the order of the tickets.
+    pub(super) fn check_invariants(&self) -> Checked {
+        require(self.confirmed <= self.requested, "only requested reads are confirmed")?;
+        require(
+            self.round.as_ref().is_none_or(|round| self.confirmed < round.covers && round.covers <= self.requested),
+            "a round covers requested reads that are not confirmed yet",
+        )
+    }
 }
 
 #[derive(Debug)]
@@ -120,8 +137,11 @@ impl Replica {
     pub(super) fn update_readable(&mut self, ctx: &Context<'_>) -> bool {
         let health = self.health(ctx.now_ns);
         let is_intact = self.is_serving()
-            || self.members().voters.contains(&self.me)
+            || self.started
+                && self.members().voters.contains(&self.me)
                 && self.incoming_snapshot.is_none()
+                // The group may have resumed without this replica, which then holds another history.
+                && !self.is_from_earlier_epoch()
                 && !(self.recovery.diverged || ctx.wal_failed || self.should_conserve_space(ctx));
         let reads = &mut self.reads;
         let since = |start_ns: Option<u64>, cause| (health == Err(cause)).then(|| start_ns.unwrap_or(ctx.now_ns));

@@ -236,10 +236,10 @@ impl<F: WalFiles> MultiRaft<F> {
         replica.log.drain_released().for_each(|segment| self.wal.release(segment));
         let config_index = replica.members.last().map_or(0, |(index, _)| *index);
         let config_changed = std::mem::replace(&mut replica.tracked_config_index, config_index) != config_index;
-        let has_timer = !replica.quiesced && replica.due_ns < u64::MAX;
-        if has_timer {
-            self.timers.schedule(group, replica.due_ns);
-            self.due_ns = self.due_ns.min(replica.due_ns);
+        let due_ns = replica.next_due_ns();
+        if due_ns < u64::MAX {
+            self.timers.schedule(group, due_ns);
+            self.due_ns = self.due_ns.min(due_ns);
         } else {
             self.timers.cancel(group);
         }

@@ -10,7 +10,7 @@ use super::log::{Entry, EntryType, RaftLog};
 use super::membership::ConfState;
 use super::message::{Append, Envelope, Message};
 use super::progress::{LeaderState, ProgressState};
-use super::quorum_recovery::Recovery;
+use super::quorum_recovery::{epoch, Recovery};
 use super::reads::Reads;
 use super::transport::Nodes;
 use super::types::{GroupId, Membership, Notice, PeerId, RaftConfig, Role, SnapshotEvent};
@@ -59,38 +59,58 @@ pub struct IncomingSnapshot {
 }
 
 /// The local member of a Raft group.
+///
+/// Between calls, its log indexes form three chains from `compacted`, which is `log.compacted()`. `last` is
+/// `log.last_index()`.
+///
+/// ```text
+/// persisted_compacted <= compacted <= stable     <= logged <= last      durability
+///                        compacted <= commit     <= last                consensus
+///                        compacted <= checkpoint <= applying_index      the stream
+/// ```
+///
+/// The chains are not ordered among themselves:
+///
+/// - `commit` passes `stable` when a quorum of other replicas has synced an entry first.
+/// - `applying_index` advances only up to `commit`, but starts at the stream's checkpoint. That is beyond `commit` after
+///   a restart, because `commit` is not persisted, and beyond `last` if the log has lost its tail.
+///
+/// `check_invariants` checks these rules and those of the fields.
 #[derive(Debug)]
 pub struct Replica {
     pub group: GroupId,
     pub me: PeerId,
+    /// Never decreases, and is at least the term of the last entry.
     pub term: u64,
-    /// The peer voted for in this term; `PeerId::default()` if none.
+    /// The peer voted for in this term; `PeerId::default()` if none. A candidate or leader has voted for itself.
     pub vote: PeerId,
     pub log: RaftLog,
-    /// Configurations with the index where each takes effect. The first is at or below the compacted index.
+    /// Configurations with the index where each takes effect, in log order. The first is at or below the compacted
+    /// index, and each other one is an entry of the log.
     pub members: Vec<(u64, ConfState)>,
-    /// Highest index known to be committed.
+    /// Highest index known to be committed. It decreases only when the log is discarded.
     pub commit: u64,
     /// Last index delivered to the stream.
     pub applying_index: u64,
-    /// Last index appended to the WAL; `stable` is the last one synced.
+    /// Last index appended to the WAL. A failed write takes it back to `stable`.
     pub logged: u64,
+    /// Last index synced. Entries up to it have a WAL position, and later ones a cached payload.
     pub stable: u64,
     /// Last index covered by the stream's checkpoint.
     pub checkpoint: u64,
-    /// Index replicated on all live members.
+    /// Index replicated on all live members. At most `last` on a leader; a follower repeats its leader's value.
     pub min_matched: u64,
     /// Serial of this group's last WAL record; `stable_serial` is the last one synced.
     pub serial: u32,
     pub stable_serial: u32,
     /// Term, vote or peer ID has not been written to the WAL yet.
     pub hard_state_dirty: bool,
-    /// Compacted index as last written to the WAL.
+    /// Compacted index as last written to the WAL. It is beyond `compacted` only from a reset until the next write.
     pub persisted_compacted: u64,
     pub state: RaftState,
     /// The stream is open.
     pub started: bool,
-    /// The group is idle and runs no timers.
+    /// The group is idle and runs no timers. Only a leader, or a follower of one, is quiesced.
     pub quiesced: bool,
     pub due_ns: u64,
     /// Until this time, the first voter of a new group campaigns ahead of its election timeout.
@@ -102,6 +122,7 @@ pub struct Replica {
     pub target: Option<CatchUpTarget>,
     /// Role last reported to the caller.
     pub role: Option<Role>,
+    /// Index of the last configuration that was reported as complete; at most `commit`.
     pub reported_config_index: u64,
     /// Index of the configuration that last triggered a refresh of the peer nodes.
     pub tracked_config_index: u64,
@@ -223,12 +244,20 @@ impl Replica {
             }
             Message::Join => return self.handle_join(from, ctx),
             Message::Invite if self.started => return self.send(from, Message::Join, ctx),
-            Message::ForwardedJoin { peer } => return self.handle_join(peer, ctx),
+            Message::ForwardedJoin { peer } if self.leader_state().is_some() => return self.handle_join(peer, ctx),
+            // Relayed again, it could circle between followers. The peer repeats its `Join`.
+            Message::ForwardedJoin { .. } => return,
             // Do not join before starting: the group would depend on an inactive member.
             Message::Invite => return,
             _ => {}
         }
-        if to != self.me {
+        let from_leader = matches!(
+            message,
+            Message::Append(_) | Message::Quiesce { .. } | Message::InstallSnapshot(_) | Message::TimeoutNow
+        );
+        // A leader that missed a recovery may still have a quorum, and knows this node by an earlier peer ID.
+        let is_superseded = from_leader && epoch(term) < epoch(self.log.last_term());
+        if to != self.me && !is_superseded {
             return;
         }
         if let Message::RequestVote { pre_vote, forced, last, last_term } = message {
@@ -237,10 +266,6 @@ impl Replica {
         if let Message::VoteResponse { pre_vote, granted } = message {
             return self.handle_vote_response(from, term, pre_vote, granted, ctx);
         }
-        let from_leader = matches!(
-            message,
-            Message::Append(_) | Message::Quiesce { .. } | Message::InstallSnapshot(_) | Message::TimeoutNow
-        );
         if term < self.term {
             if from_leader {
                 // Tell the stale leader about the newer term.
@@ -290,7 +315,7 @@ impl Replica {
         if applied > self.log.last_index() && self.is_singleton() {
             // The tail of the log was lost, but the stream had applied it.
             self.log.reset(applied, self.log.last_term());
-            (self.logged, self.stable, self.hard_state_dirty) = (applied, applied, true);
+            (self.commit, self.logged, self.stable, self.hard_state_dirty) = (applied, applied, applied, true);
             let members = self.members().clone();
             self.members = vec![(applied, members)];
         }
@@ -306,6 +331,8 @@ impl Replica {
         let members = self.members().clone();
         self.members = vec![(0, members)];
         (self.commit, self.applying_index, self.checkpoint, self.logged, self.stable) = (0, 0, 0, 0, 0);
+        // After a recovery, the history that replaces this one can be shorter.
+        (self.min_matched, self.reported_config_index) = (0, 0);
     }
 
     /// Returns whether committed entries can be delivered to the stream.
@@ -378,6 +405,10 @@ impl Replica {
         }
         let mut matched = prev;
         for entry in entries {
+            if entry.term > self.term || self.log.term(matched).is_some_and(|before| before > entry.term) {
+                // No leader sends this, and elections depend on the order of the terms.
+                return;
+            }
             let local_term = self.log.term(matched + 1);
             if local_term != Some(entry.term) {
                 if local_term.is_some() && !self.truncate(matched + 1) {
@@ -449,6 +480,7 @@ impl Replica {
         let contacts = self.members().nodes();
         self.members = vec![(compacted, ConfState { target_nodes: contacts, ..ConfState::default() })];
         (self.logged, self.stable, self.commit) = (compacted, compacted, compacted);
+        self.reported_config_index = self.reported_config_index.min(compacted);
         (self.vote, self.hard_state_dirty) = (PeerId::default(), true);
         self.state = RaftState::Follower(None);
         self.incoming_snapshot = None;

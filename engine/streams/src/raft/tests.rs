@@ -4,31 +4,54 @@ use super::*;
 use crate::wal::memory::MemoryFiles;
 use crate::wal::{FileError, PREAMBLE_BYTES};
 
-const MS: u64 = 1_000_000;
+pub(super) const MS: u64 = 1_000_000;
 
-struct Cluster {
-    nodes: Vec<MultiRaft<MemoryFiles>>,
-    outputs: Vec<Ready>,
-    now_ns: u64,
+/// Nodes 1, 2 and so on, at indexes 0, 1 and so on.
+pub(super) struct Cluster {
+    pub(super) nodes: Vec<MultiRaft<MemoryFiles>>,
+    pub(super) outputs: Vec<Ready>,
+    pub(super) now_ns: u64,
+    /// The links that lose all packets, as sender and receiver.
+    pub(super) cut: Vec<(u32, u32)>,
     packets: usize,
 }
 
 impl Cluster {
-    fn new(count: u32) -> Self {
+    pub(super) fn new(count: u32) -> Self {
         let open =
             |node| MultiRaft::open(MemoryFiles::default(), RaftConfig::new(node, u64::from(node)), MS).unwrap().0;
         let nodes: Vec<_> = (1..=count).map(open).collect();
         let outputs = nodes.iter().map(|_| Ready::default()).collect();
-        Self { nodes, outputs, now_ns: MS, packets: 0 }
+        Self { nodes, outputs, now_ns: MS, cut: Vec::new(), packets: 0 }
     }
 
-    fn create(&mut self, group: GroupId) {
+    pub(super) fn create(&mut self, group: GroupId) {
         let initial_voters: Vec<PeerId> = self.nodes.iter().map(|node| node.peer_id()).collect();
         self.nodes.iter_mut().for_each(|node| node.create(group, &initial_voters, self.now_ns));
     }
 
-    /// Advances the clock by `ms` milliseconds, delivering all packets.
-    fn run(&mut self, ms: u64) {
+    /// Proposes an entry on the first leader, and gives it time to commit.
+    pub(super) fn commit(&mut self, group: GroupId, data: &[u8]) {
+        let leader = self.leader(group);
+        self.nodes[leader].propose(group, data.to_vec(), self.now_ns).unwrap();
+        self.run(50);
+    }
+
+    pub(super) fn isolate(&mut self, node: u32) {
+        self.cut.extend((1..=self.nodes.len() as u32).flat_map(|other| [(node, other), (other, node)]));
+    }
+
+    /// Restarts a node on an empty disk, and has it join `group`.
+    pub(super) fn wipe(&mut self, at: usize, group: GroupId) {
+        let (settings, all) =
+            (RaftConfig::new(at as u32 + 1, 100 + at as u64), Vec::from_iter(1..=self.nodes.len() as u32));
+        self.nodes[at] = MultiRaft::open(MemoryFiles::default(), settings, self.now_ns).unwrap().0;
+        self.nodes[at].join(group, &all, self.now_ns);
+        self.nodes[at].assign(group, &all);
+    }
+
+    /// Advances the clock by `ms` milliseconds, delivering the packets of all intact links.
+    pub(super) fn run(&mut self, ms: u64) {
         let until_ns = self.now_ns + ms * MS;
         while self.now_ns < until_ns {
             self.now_ns += MS;
@@ -37,7 +60,11 @@ impl Cluster {
                 node.tick(self.now_ns);
                 if node.is_writing() || node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
                     node.ready(self.now_ns, ready);
-                    packets.append(&mut ready.packets);
+                    let from = node.peer_id().node;
+                    packets.extend(ready.packets.drain(..).filter(|(to, _)| !self.cut.contains(&(from, *to))));
+                }
+                if self.now_ns.is_multiple_of(10 * MS) && node.replicas.len() < 100 {
+                    assert_eq!(node.check_invariants(), Ok(()));
                 }
             }
             self.packets += packets.len();
@@ -47,7 +74,7 @@ impl Cluster {
         }
     }
 
-    fn leader(&self, group: GroupId) -> usize {
+    pub(super) fn leader(&self, group: GroupId) -> usize {
         let leads = |node: &MultiRaft<_>| node.status(group, self.now_ns).is_some_and(|status| status.is_leader);
         self.nodes.iter().position(leads).unwrap()
     }

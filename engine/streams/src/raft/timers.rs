@@ -27,6 +27,11 @@ impl Timers {
         }
     }
 
+    /// Returns a group's deadline, or `u64::MAX` if it has none.
+    pub(super) fn due_ns(&self, group: GroupId) -> u64 {
+        self.by_group.get(&group).copied().unwrap_or(u64::MAX)
+    }
+
     pub(super) fn next_due_ns(&self) -> Option<u64> {
         self.queue.first().map(|(due_ns, _)| *due_ns)
     }

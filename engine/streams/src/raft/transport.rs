@@ -13,6 +13,8 @@ const HEADER_BYTES: usize = 21;
 #[derive(Debug, Default)]
 struct Node {
     last_contact_ns: Option<u64>,
+    /// When the first packet after a silence or a restart arrived.
+    returned_ns: u64,
     /// Changes each time the node's process starts.
     incarnation: u32,
     last_sent_ns: u64,
@@ -65,6 +67,12 @@ impl Nodes {
     pub fn is_alive(&self, node: u32, now_ns: u64) -> bool {
         let last_contact_ns = self.peers.get(&node).and_then(|peer| peer.last_contact_ns);
         node == self.me || last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + self.timeout_ns)
+    }
+
+    /// Returns whether `node` is this node, or has been alive for `margin_ns` and stays so for at least as long.
+    pub fn is_in_contact(&self, node: u32, now_ns: u64, margin_ns: u64) -> bool {
+        let is_settled = |peer: &Node| now_ns >= peer.returned_ns + margin_ns;
+        node == self.me || self.is_alive(node, now_ns + margin_ns) && self.peers.get(&node).is_some_and(is_settled)
     }
 
     /// Returns when the node's last packet arrived, or 0 if none has.
@@ -144,6 +152,14 @@ impl Nodes {
         due.iter().filter_map(|node| self.peers.get(node)).map(|peer| peer.last_sent_ns + heartbeat_ns).min()
     }
 
+    /// Queues an empty packet for a node that gets no heartbeats. Its groups may still count this node as a member, and
+    /// their idle leaders ask for news only when it appears.
+    pub fn greet(&mut self, node: u32, now_ns: u64) {
+        if !self.shares_group(node) {
+            self.packet(node, now_ns);
+        }
+    }
+
     pub fn has_packets(&self) -> bool {
         self.peers.values().any(|node| !node.packets.is_empty())
     }
@@ -180,6 +196,9 @@ impl Nodes {
             Some(_) if alive => LivenessChange::Unchanged,
             _ => LivenessChange::Reconnected,
         };
+        if change != LivenessChange::Unchanged {
+            peer.returned_ns = now_ns;
+        }
         (peer.last_contact_ns, peer.incarnation) = (Some(now_ns), incarnation);
         Some((node, change, reader))
     }

@@ -6,7 +6,7 @@ use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
 use crate::formats::Format;
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Store, Unreadable};
 
 /// TTL deadlines and the position of the `max_age` scan.
 #[derive(Debug, Default)]
@@ -26,11 +26,14 @@ impl Expiry {
         self.ttl_deadlines.insert((deadline_ns, seq));
     }
 
-    /// Takes the next sequence whose TTL has passed.
+    /// Returns the next sequence whose TTL has passed. It stays the next until `pop_deadline`.
     #[inline]
-    pub(super) fn pop_deadline(&mut self, now_ns: i64) -> Option<u64> {
-        self.ttl_deadlines.first().filter(|(deadline_ns, _)| *deadline_ns <= now_ns)?;
-        self.ttl_deadlines.pop_first().map(|(_, seq)| seq)
+    pub(super) fn next_past_deadline(&self, now_ns: i64) -> Option<u64> {
+        self.ttl_deadlines.first().filter(|(deadline_ns, _)| *deadline_ns <= now_ns).map(|(_, seq)| *seq)
+    }
+
+    pub(super) fn pop_deadline(&mut self) {
+        self.ttl_deadlines.pop_first();
     }
 
     /// Returns the next message that has reached `max_age`. The caller must remove it.
@@ -38,18 +41,18 @@ impl Expiry {
         &mut self,
         store: &mut Store<impl BlockStorage>,
         ctx: &StreamContext<'_>,
-    ) -> Option<u64> {
+    ) -> Result<Option<u64>, Unreadable> {
         let (config, now_ns) = (ctx.config, ctx.time_ns);
-        loop {
-            let (seq, time_ns) = self.oldest(store, config)?;
+        while let Some((seq, time_ns)) = self.oldest(store, config)? {
             if time_ns.saturating_add(config.max_age) > now_ns {
-                return None;
+                break;
             }
-            if !(config.allow_msg_ttl && never_expires(store, seq, ctx.format)) {
-                return Some(seq);
+            if !(config.allow_msg_ttl && never_expires(store, seq, ctx.format)?) {
+                return Ok(Some(seq));
             }
             self.age_exempt_until = seq;
         }
+        Ok(None)
     }
 
     pub(super) fn restart_age_scan(&mut self) {
@@ -57,43 +60,51 @@ impl Expiry {
     }
 
     pub(super) fn due_ns(&mut self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> Option<i64> {
-        let by_age = self.oldest(store, config).map(|(_, time_ns)| time_ns.saturating_add(config.max_age));
+        // The stream is asked again when an unreadable message has been repaired or removed.
+        let by_age =
+            self.oldest(store, config).unwrap_or_default().map(|(_, time_ns)| time_ns.saturating_add(config.max_age));
         let by_ttl = self.ttl_deadlines.first().map(|(deadline_ns, _)| *deadline_ns);
         by_age.into_iter().chain(by_ttl).min()
     }
 
     /// Returns the oldest message subject to `max_age`, and the time from which it ages.
-    fn oldest(&mut self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> Option<(u64, i64)> {
+    fn oldest(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        config: &StreamConfig,
+    ) -> Result<Option<(u64, i64)>, Unreadable> {
         if config.max_age <= 0 {
-            return None;
+            return Ok(None);
         }
         let first = store.totals().first_seq.max(self.age_exempt_until + 1);
-        let seq = store.next_from(first)?;
+        let Some(seq) = store.next_from(first) else { return Ok(None) };
         if self.oldest.0 != seq {
-            let time_ns = store.time_of(seq);
-            self.oldest = (seq, time_ns.or_else(|| store.lost().contains(&seq).then_some(i64::MIN))?);
+            // A lost message ages with the next one until it is removed.
+            let found = find_time(store, seq, |_| true)?;
+            self.oldest = (seq, found.map_or(store.totals().last_time_ns, |(_, time_ns)| time_ns));
         }
-        Some((seq, self.age_start_ns(store, seq, self.oldest.1)))
+        Ok(Some((seq, self.age_start_ns(store, seq, self.oldest.1)?)))
     }
 
     /// Returns the time from which a message ages. A message stamped by a clock that ran ahead ages from the first
     /// message after the correction; otherwise it would keep all later messages from expiring.
-    fn age_start_ns(&mut self, store: &mut Store<impl BlockStorage>, seq: u64, time_ns: i64) -> i64 {
+    fn age_start_ns(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        seq: u64,
+        time_ns: i64,
+    ) -> Result<i64, Unreadable> {
         let earlier_ns = time_ns.saturating_sub(CLOCK_STEP_NS);
         if store.totals().last_time_ns >= earlier_ns {
-            return time_ns;
+            return Ok(time_ns);
         }
         if self.after_step.0 <= seq || store.subject_of(self.after_step.0).is_none() {
-            let mut next = store.next_from(seq + 1);
-            self.after_step = loop {
-                let Some(later) = next else { return store.totals().last_time_ns };
-                if let Some(later_ns) = store.time_of(later).filter(|later_ns| *later_ns < earlier_ns) {
-                    break (later, later_ns);
-                }
-                next = store.next_from(later + 1);
+            let Some(found) = find_time(store, seq + 1, |later_ns| later_ns < earlier_ns)? else {
+                return Ok(store.totals().last_time_ns);
             };
+            self.after_step = found;
         }
-        self.after_step.1
+        Ok(self.after_step.1)
     }
 
     pub(crate) fn save_age_scan(&self, out: &mut Vec<u8>) {
@@ -121,9 +132,24 @@ impl Expiry {
     }
 }
 
-fn never_expires(store: &mut Store<impl BlockStorage>, seq: u64, format: Format) -> bool {
-    let message = store.message(seq);
-    message.is_some_and(|m| {
+/// Returns the sequence and timestamp of the first message from `from` on whose timestamp is wanted.
+fn find_time(
+    store: &mut Store<impl BlockStorage>,
+    mut from: u64,
+    is_wanted: impl Fn(i64) -> bool,
+) -> Result<Option<(u64, i64)>, Unreadable> {
+    while let Some(seq) = store.next_from(from) {
+        if let Some(message) = store.message_for_entry(seq)?.filter(|message| is_wanted(message.time_ns)) {
+            return Ok(Some((seq, message.time_ns)));
+        }
+        from = seq + 1;
+    }
+    Ok(None)
+}
+
+fn never_expires(store: &mut Store<impl BlockStorage>, seq: u64, format: Format) -> Result<bool, Unreadable> {
+    // A lost message is left to the entry that reports it.
+    Ok(store.message_for_entry(seq)?.is_none_or(|m| {
         PublishHeaders::parse(m.headers).ttl.is_some_and(|ttl| parse_ttl_as(ttl, format) == Some(Ttl::Never))
-    })
+    }))
 }

@@ -6,7 +6,7 @@ use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Unreadable};
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.
@@ -72,21 +72,25 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
-    /// Removes the messages whose TTL or `max_age` has passed.
+    /// Removes the messages whose TTL or `max_age` has passed. After an error, another call continues.
     pub(crate) fn expire(
         &mut self,
         ctx: &mut StreamContext<'_>,
         mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
-    ) {
+    ) -> Result<(), Unreadable> {
         if self.is_expiry_suspended(ctx.config) {
-            return;
+            return Ok(());
         }
-        while let Some(seq) = self.expiry.pop_deadline(ctx.time_ns) {
-            self.expire_one(seq, ctx, &mut store_marker);
+        while let Some(seq) = self.expiry.next_past_deadline(ctx.time_ns) {
+            let marked = self.subject_to_mark(seq, ctx)?;
+            self.expiry.pop_deadline();
+            self.expire_one(seq, marked, ctx, &mut store_marker);
         }
-        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx) {
-            self.expire_one(seq, ctx, &mut store_marker);
+        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx)? {
+            let marked = self.subject_to_mark(seq, ctx)?;
+            self.expire_one(seq, marked, ctx, &mut store_marker);
         }
+        Ok(())
     }
 
     /// Returns when the next message expires.
@@ -98,20 +102,25 @@ impl<B: BlockStorage> Contents<B> {
         config.subject_delete_marker_ttl > 0 && self.loading != Loading::Idle
     }
 
-    /// Removes an expired message. The last one on a subject leaves a delete marker if configured.
+    /// Returns the subject of an expired message if it leaves a delete marker, as the last one on a subject may.
+    fn subject_to_mark(&mut self, seq: u64, ctx: &StreamContext<'_>) -> Result<Option<Vec<u8>>, Unreadable> {
+        let is_last = || self.store.subject_of(seq).and_then(|id| self.store.subject(id)).is_some_and(|s| s.count == 1);
+        if ctx.marker_ttl_ns() <= 0 || (ctx.config.sealed && ctx.format != Format::V1) || !is_last() {
+            return Ok(None);
+        }
+        let message = self.store.message_for_entry(seq)?.filter(|message| !is_marker(message.headers, ctx.format));
+        Ok(message.map(|message| message.subject.to_vec()))
+    }
+
+    /// Removes an expired message, and stores a delete marker on the `marked` subject.
     fn expire_one(
         &mut self,
         seq: u64,
+        marked: Option<Vec<u8>>,
         ctx: &mut StreamContext<'_>,
         mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
     ) {
         let marker_ttl = ctx.marker_ttl_ns();
-        let mut marked = None;
-        if marker_ttl > 0 && (!ctx.config.sealed || ctx.format == Format::V1) {
-            let message = self.store.message(seq).filter(|m| !is_marker(m.headers, ctx.format));
-            let subject = message.map(|message| message.subject.to_vec());
-            marked = subject.filter(|name| self.store.subject_by_name(name).is_some_and(|subject| subject.count == 1));
-        }
         self.remove(seq, DELETED, ctx);
         if let Some(subject) = marked {
             let ttl = format_duration(marker_ttl);

@@ -41,6 +41,8 @@ pub(crate) struct ScheduleIndex {
     by_seq: BTreeMap<u64, Schedule>,
     by_subject: BTreeMap<Arc<[u8]>, u64>,
     by_due: BTreeSet<(i64, u64)>,
+    /// The schedules that could not be read when they were to restart, with the time of the restart.
+    unread: BTreeMap<u64, i64>,
 }
 
 impl ScheduleIndex {
@@ -105,11 +107,25 @@ impl ScheduleIndex {
 
     fn restart(&mut self, seqs: Vec<u64>, store: &mut Store<impl BlockStorage>, now_ns: i64) {
         for seq in seqs {
-            let pattern = store.message(seq).and_then(|m| ScheduleHeaders::parse(m.headers).parse_pattern());
-            let Some(due_ns) = pattern.map(|pattern| pattern.next_ns(now_ns, now_ns)) else { continue };
+            let due_ns = match store.message(seq) {
+                Ok(message) => {
+                    let pattern = message.and_then(|message| ScheduleHeaders::parse(message.headers).parse_pattern());
+                    let Some(pattern) = pattern else { continue };
+                    Ok(pattern.next_ns(now_ns, now_ns))
+                }
+                Err(unreadable) => Err(unreadable),
+            };
             if let Some(schedule) = self.take(seq) {
-                self.insert(seq, Schedule { due_ns, ..schedule });
+                self.unread.extend(due_ns.is_err().then_some((seq, now_ns)));
+                self.insert(seq, Schedule { due_ns: due_ns.unwrap_or(now_ns), ..schedule });
             }
+        }
+    }
+
+    /// Completes the restarts that met an unreadable message. Until then those schedules are due but do not fire.
+    pub(crate) fn retry_restarts(&mut self, store: &mut Store<impl BlockStorage>) {
+        for (seq, now_ns) in std::mem::take(&mut self.unread) {
+            self.restart(vec![seq], store, now_ns);
         }
     }
 
@@ -119,7 +135,7 @@ impl ScheduleIndex {
 
     /// Iterates over the occurrences that are due, with their times, oldest first.
     pub(crate) fn due(&self, now_ns: i64) -> impl Iterator<Item = (i64, Firing)> + '_ {
-        let due = self.by_due.range(..=(now_ns, u64::MAX));
+        let due = self.by_due.range(..=(now_ns, u64::MAX)).filter(|(_, seq)| !self.unread.contains_key(seq));
         due.filter_map(|&(due_ns, seq)| Some((due_ns, Firing { seq, revision: self.by_seq.get(&seq)?.revision })))
     }
 
@@ -136,6 +152,7 @@ impl ScheduleIndex {
 
     fn take(&mut self, seq: u64) -> Option<Schedule> {
         let schedule = self.by_seq.remove(&seq)?;
+        self.unread.remove(&seq);
         self.by_subject.remove(&schedule.subject);
         self.by_due.remove(&(schedule.due_ns, seq));
         Some(schedule)

@@ -61,7 +61,7 @@ fn add(mut counter: Counter, message: &InboundMessage<'_>) -> Option<CounterMess
 /// Returns `None` if the subject's last message is not a valid counter.
 fn load(subject: &[u8], store: &mut Store<impl BlockStorage>) -> Option<Counter> {
     let Some(seq) = store.subject_by_name(subject).map(|subject| subject.last) else { return Some(Counter::default()) };
-    let last = store.message(seq)?;
+    let last = store.pinned(seq)?;
     let sources = serde_json::from_slice(find_header(last.headers, SOURCES).unwrap_or(b"{}")).ok()?;
     let counter = Counter { total: parse_total(last.payload)?, sources };
     // Format 1 stored an origin's total without recording the share. Adding to it would count that origin twice.

@@ -2,7 +2,8 @@
 //!
 //! The control plane creates a hidden consumer on the origin and binds its deliver subject to a source with the
 //! `follow` command. The leader checks for gaps and proposes each message in its final form. Each source's progress is
-//! replicated and persistent; a recreated origin is read from its beginning.
+//! replicated and persistent; a recreated origin is read from its beginning, and one that has lost its tail from
+//! the first sequence that it has used again.
 //!
 //! Replicas may reject a message while later ones are already in the log. Each record therefore names its predecessor,
 //! and is dropped unless that one was stored.
@@ -12,8 +13,10 @@ mod backlog;
 mod counters;
 mod delivery;
 mod origin;
+mod progress;
 mod record;
 mod subscription;
+mod table;
 mod unchecked;
 
 pub(crate) use record::SourcedMessage;
@@ -24,7 +27,7 @@ use std::collections::BTreeMap;
 use serde_json::{json, Value};
 
 use crate::api::{ApiError, Effects, StreamConfig, StreamContext};
-use crate::encoding::binary::{push_string, Reader};
+use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
 use crate::publish::Ingest;
@@ -32,28 +35,11 @@ use crate::retention::{Contents, Loading};
 use crate::store::BlockStorage;
 use admission::Rejection;
 use delivery::{exceeds_hop_limit, parse_delivery_metadata};
-use origin::{parse_origins, Origin};
+use origin::parse_origins;
+use progress::SourceProgress;
 use record::RESTORED;
 use subscription::SourceSubscription;
-
-/// The last origin sequence stored from a source.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-struct SourceProgress {
-    identity: Vec<u8>,
-    seq: u64,
-}
-
-impl SourceProgress {
-    /// Returns the last sequence stored from the origin with this identity. A restore leaves the identity unknown.
-    fn seq_of(&self, identity: &[u8], format: Format) -> u64 {
-        let is_same = self.identity == identity || (format >= Format::V2 && self.identity.is_empty());
-        if is_same {
-            self.seq
-        } else {
-            0
-        }
-    }
-}
+use table::{Source, SourceTable};
 
 /// The result of applying a mirrored or sourced message.
 enum Outcome {
@@ -66,54 +52,40 @@ enum Outcome {
     Rejected(Rejection),
 }
 
-/// A configured mirror or source.
-#[derive(Debug)]
-struct Source {
-    origin: Origin,
-    /// Only on the leader.
-    subscription: Option<SourceSubscription>,
-}
-
 /// A stream's mirror or sources.
 #[derive(Debug, Default)]
 pub(crate) struct Sourcing {
-    sources: Vec<Source>,
+    sources: SourceTable,
     /// Replicated progress, by origin key.
     progress: BTreeMap<u64, SourceProgress>,
-}
-
-fn find(sources: &mut [Source], key: u64) -> Option<&mut Source> {
-    sources.iter_mut().find(|source| source.origin.key() == key)
 }
 
 impl Sourcing {
     /// Applies a configuration. Unchanged sources keep their subscriptions.
     pub(crate) fn configure(&mut self, config: &StreamConfig) {
-        let mut previous = std::mem::take(&mut self.sources);
-        for origin in parse_origins(config) {
-            let subscription = find(&mut previous, origin.key()).and_then(|source| source.subscription.take());
-            self.sources.push(Source { origin, subscription });
-        }
+        self.sources.configure(parse_origins(config));
     }
 
     /// Binds a deliver subject to a source, expecting consumer sequence 1 next. A mirror skips to the consumer's start.
     pub(crate) fn attach(&mut self, command: AttachSource, now_ns: i64, out: &mut Effects) {
         let AttachSource { key, after_seq: seq, .. } = command;
-        let Some(Source { origin, subscription }) = find(&mut self.sources, key) else { return };
-        if origin.is_mirror() && seq > self.progress.get(&key).map_or(0, |progress| progress.seq) {
+        let Some(Source { origin, .. }) = self.sources.get_mut(key) else { return };
+        let progress = self.progress.get(&key).cloned().unwrap_or_default();
+        let overlap = progress.overlap(command.identity.as_bytes(), origin.is_mirror());
+        if origin.is_mirror() && seq > progress.seq {
             let (identity, message) = (command.identity.as_bytes(), InboundMessage::default());
             SourcedMessage { key, seq, time_ns: 0, identity, message, previous: 0 }.propose(out);
         }
-        subscription.get_or_insert_with(SourceSubscription::default).attach(command, now_ns);
+        self.sources.attach(command, overlap, now_ns);
     }
 
     pub(crate) fn detach_all(&mut self) {
-        self.sources.iter_mut().for_each(|source| source.subscription = None);
+        self.sources.detach_all();
     }
 
     /// Handles a message, heartbeat or flow control request from a source's consumer.
     pub(crate) fn receive(&mut self, message: &InboundMessage<'_>, now_ns: i64, ctx: &mut StreamContext<'_>) {
-        if let Some((origin, subscription)) = self.find_subscriber(message.subject) {
+        if let Some((origin, subscription)) = self.sources.find_subscriber(message.subject) {
             subscription.receive(message, origin, now_ns, ctx);
         }
     }
@@ -126,8 +98,8 @@ impl Sourcing {
         now_ns: i64,
         ctx: &mut StreamContext<'_>,
     ) {
-        let Some((origin, subscription)) = self.find_subscriber(message.subject) else { return };
-        match parse_delivery_metadata(message.reply) {
+        let Some((origin, subscription)) = self.sources.find_subscriber(message.subject) else { return };
+        match parse_delivery_metadata(message.reply).filter(|delivery| subscription.needs_space_for(delivery)) {
             Some(delivery) => subscription.reject(&delivery, error, ctx.out),
             None => subscription.receive(message, origin, now_ns, ctx),
         }
@@ -135,16 +107,10 @@ impl Sourcing {
 
     /// Handles a record that Raft rejected.
     pub(crate) fn reject_record(&mut self, body: Reader<'_>, error: &ApiError, out: &mut Effects) {
-        let source = SourcedMessage::read(body).and_then(|sourced| find(&mut self.sources, sourced.key));
+        let source = SourcedMessage::read(body).and_then(|sourced| self.sources.get_mut(sourced.key));
         if let Some(subscription) = source.and_then(|source| source.subscription.as_mut()) {
             subscription.fail(error, out);
         }
-    }
-
-    fn find_subscriber(&mut self, subject: &[u8]) -> Option<(&Origin, &mut SourceSubscription)> {
-        let mut attached =
-            self.sources.iter_mut().filter_map(|source| Some((&source.origin, source.subscription.as_mut()?)));
-        attached.find(|(_, subscription)| subscription.deliver_subject() == subject)
     }
 
     /// Applies a mirrored, sourced or restored message. One without a subject only advances the last sequence.
@@ -163,7 +129,7 @@ impl Sourcing {
             }
             return unchecked::store(&sourced, true, ingest, contents, ctx);
         }
-        let Some(Source { origin, subscription }) = find(&mut self.sources, key) else { return };
+        let Some(Source { origin, subscription }) = self.sources.get_mut(key) else { return };
         let progress = self.progress.entry(key).or_default();
         let last_seq = progress.seq_of(identity, ctx.format);
         let outcome = if seq <= last_seq {
@@ -180,64 +146,59 @@ impl Sourcing {
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         };
         if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {
-            progress.seq = seq;
-            identity.clone_into(&mut progress.identity);
+            progress.advance(&sourced);
         }
         if let Some(subscription) = subscription {
             subscription.on_applied(&sourced, outcome, ctx);
+            if subscription.is_blocked() {
+                self.sources.mark_blocked(key);
+            }
         }
     }
 
     /// Continues the sources that wait for space. Call after each entry.
     #[inline]
     pub(crate) fn unblock(&mut self, contents: &mut Contents<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
-        // The first source to propose gets the space, so the sources take turns.
-        let first = (contents.store().totals().last_seq as usize).checked_rem(self.sources.len());
-        let Some((later, sooner)) = first.and_then(|first| self.sources.split_at_mut_checked(first)) else { return };
-        for subscription in sooner.iter_mut().chain(later).filter_map(|source| source.subscription.as_mut()) {
-            subscription.unblock(contents.store_mut(), ctx);
-        }
+        let turn = contents.store().totals().last_seq;
+        self.sources.for_each_blocked(turn, |subscription| subscription.unblock(contents.store_mut(), ctx));
     }
 
     /// Resumes a source after origin sequence `seq`.
     pub(crate) fn resume(&mut self, source: usize, seq: u64) {
-        if let Some(Source { origin, .. }) = self.sources.get(source) {
-            self.progress.insert(origin.key(), SourceProgress { identity: Vec::new(), seq });
+        if let Some(Source { origin, .. }) = self.sources.as_slice().get(source) {
+            self.progress.entry(origin.key()).or_default().resume(seq);
         }
     }
 
-    /// Returns the progress, lag, idle time and error of the sources with this origin `name`, or of all if it is empty.
-    pub(crate) fn info(&self, name: &str, now_ns: i64) -> Value {
-        let source_info = |Source { origin, subscription }: &Source| {
+    /// Returns the progress, lag, idle time and error of all sources, or of those `like` one source configuration.
+    pub(crate) fn info(&self, like: Option<&Value>, now_ns: i64) -> Value {
+        let source_info = |(index, Source { origin, subscription }): (usize, &Source)| {
             let progress = self.progress.get(&origin.key()).cloned().unwrap_or_default();
             let subscription = subscription.as_ref();
             let error = subscription.and_then(SourceSubscription::error);
+            let last = progress.last_mark().unwrap_or_default();
             json!({
-                "key": origin.key(), "config": origin.config(),
+                "key": origin.key(), "index": index, "config": origin.config(),
+                "message_seq": last.seq, "message_time": last.time_ns,
                 "seq": progress.seq, "identity": String::from_utf8_lossy(&progress.identity),
                 "lag": subscription.map_or(0, SourceSubscription::lag),
                 "active": subscription.and_then(SourceSubscription::active_ns).map_or(-1, |at_ns| now_ns - at_ns),
                 "error": error.map(|e| json!({"code": e.code, "err_code": e.err_code, "description": e.description})),
             })
         };
-        let wanted = self.sources.iter().filter(|source| name.is_empty() || source.origin.name() == name);
-        json!({"copies": wanted.map(source_info).collect::<Vec<_>>()})
+        let infos: Vec<Value> = match like {
+            Some(config) => self.sources.find_like(config).map(source_info).collect(),
+            None => self.sources.as_slice().iter().enumerate().map(source_info).collect(),
+        };
+        json!({"copies": infos})
     }
 
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.progress.len() as u32).to_le_bytes());
-        for (key, progress) in &self.progress {
-            out.extend_from_slice(&key.to_le_bytes());
-            out.extend_from_slice(&progress.seq.to_le_bytes());
-            push_string(out, &progress.identity);
-        }
+        progress::save(&self.progress, out);
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        for _ in 0..rest.u32()? {
-            let (key, seq) = (rest.u64()?, rest.u64()?);
-            self.progress.insert(key, SourceProgress { seq, identity: rest.string()?.to_vec() });
-        }
+        self.progress = progress::restore(rest)?;
         Some(())
     }
 }

@@ -20,6 +20,21 @@ struct SourceConfig {
     consumer: ExistingConsumer,
 }
 
+impl SourceConfig {
+    /// Hashes the fields that tell the sources of a stream apart. Unlike the key, it does not depend on their encoding.
+    fn fingerprint(&self) -> u64 {
+        let api = self.external.get("api").and_then(Value::as_str).unwrap_or_default();
+        let transforms = self.subject_transforms.iter().flat_map(|each| [each.src.as_str(), &each.dest]);
+        let fields = [&self.name, api, &self.consumer.name, &self.filter_subject].into_iter().chain(transforms);
+        siphash((0, 0), fields.collect::<Vec<_>>().join("\n").as_bytes())
+    }
+}
+
+/// Returns the fingerprint of a source configuration.
+pub(super) fn fingerprint_of(config: &Value) -> u64 {
+    SourceConfig::deserialize(config).unwrap_or_default().fingerprint()
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ExistingConsumer {
@@ -40,7 +55,7 @@ pub(super) struct Origin {
     /// Filters and destinations, formatted for `Nats-Stream-Source`.
     filters: String,
     destinations: String,
-    name: String,
+    fingerprint: u64,
     config: Value,
 }
 
@@ -57,8 +72,8 @@ impl Origin {
         self.is_external_source
     }
 
-    pub(super) fn name(&self) -> &str {
-        &self.name
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.fingerprint
     }
 
     pub(super) fn config(&self) -> &Value {
@@ -122,7 +137,7 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig) -> Origin
         filters,
         destinations,
         stream_transform: config.subject_transform.as_ref().and_then(|own| compile_transform(&own.src, &own.dest)),
-        name: source.name.clone(),
+        fingerprint: source.fingerprint(),
         config: value.clone(),
     }
 }

@@ -45,6 +45,11 @@ impl<'a> SourcedMessage<'a> {
         Some(Self { key, seq, time_ns, identity, message, previous: rest.u64().unwrap_or(0) })
     }
 
+    /// Returns the subject of the message in a record.
+    pub(crate) fn subject_in(body: &'a [u8]) -> Option<&'a [u8]> {
+        Self::read(Reader(body)).map(|sourced| sourced.message.subject)
+    }
+
     pub(crate) fn propose(&self, out: &mut Effects) {
         self.write(&mut out.propose);
     }

@@ -7,6 +7,7 @@ use super::admission::Rejection;
 use super::backlog::Backlog;
 use super::delivery::{copy_headers, find_header, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
+use super::progress::{Mark, Novelty, Overlap};
 use super::{Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::encoding::headers::{push_number, push_with};
@@ -41,6 +42,7 @@ struct Position {
 #[derive(Debug, Default)]
 pub(super) struct SourceSubscription {
     consumer: AttachSource,
+    overlap: Overlap,
     /// A gap was reported, so further deliveries are ignored.
     has_gap: bool,
     /// A message at the hop limit was reported.
@@ -65,9 +67,9 @@ pub(super) struct SourceSubscription {
 
 impl SourceSubscription {
     /// Starts over with a new consumer. The lag, the idle time and the error stay until it delivers.
-    pub(super) fn attach(&mut self, consumer: AttachSource, now_ns: i64) {
+    pub(super) fn attach(&mut self, consumer: AttachSource, overlap: Overlap, now_ns: i64) {
         let (pending, active_ns) = (self.lag(), self.active_ns.or(Some(now_ns)));
-        *self = Self { consumer, pending, active_ns, error: self.error.take(), ..Self::default() };
+        *self = Self { consumer, overlap, pending, active_ns, error: self.error.take(), ..Self::default() };
     }
 
     pub(super) fn deliver_subject(&self) -> &[u8] {
@@ -76,6 +78,11 @@ impl SourceSubscription {
 
     pub(super) fn lag(&self) -> u64 {
         self.pending.saturating_add(self.backlog.len())
+    }
+
+    /// Returns whether the next message waits for space in the stream.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.backlog.is_blocked()
     }
 
     pub(super) fn active_ns(&self) -> Option<i64> {
@@ -107,6 +114,15 @@ impl SourceSubscription {
             return self.report_gap(ctx.out);
         }
         (self.received, self.pending) = (Position { consumer_seq, seq }, pending);
+        match self.overlap.classify(Mark { seq, time_ns }) {
+            Novelty::New => {}
+            Novelty::Copied => {
+                self.stored_seq = seq;
+                return;
+            }
+            Novelty::Reused => return self.report_history("origin_lost_tail", seq - 1, ctx.out),
+            Novelty::Restored(last_seq) => return self.report_history("origin_restored", last_seq, ctx.out),
+        }
         let AttachSource { key, label, identity, .. } = &self.consumer;
         copy_headers(
             &mut self.headers,
@@ -217,12 +233,25 @@ impl SourceSubscription {
         self.report_gap(out);
     }
 
+    /// Returns whether `receive` would store this delivery.
+    pub(super) fn needs_space_for(&self, delivery: &DeliveryMetadata<'_>) -> bool {
+        let mut overlap = self.overlap;
+        overlap.classify(Mark { seq: delivery.seq, time_ns: delivery.time_ns }) == Novelty::New
+    }
+
     /// Drops a delivery for which the node or the account has no space.
     pub(super) fn reject(&mut self, delivery: &DeliveryMetadata<'_>, error: &ApiError, out: &mut Effects) {
         if !self.has_gap {
             self.pending = delivery.pending;
             self.fail(error, out);
         }
+    }
+
+    /// Drops the current delivery and reports that the origin's history continues after `seq`. Like a gap, this ends
+    /// the consumer's use.
+    fn report_history(&mut self, what: &str, seq: u64, out: &mut Effects) {
+        (self.has_gap, self.pending) = (true, self.pending.saturating_add(1));
+        out.events.push(json!({"what": what, "source": self.consumer.link, "stream_seq": seq}).to_string());
     }
 
     /// Reports a gap, so that the control plane recreates the consumer after the last stored message.

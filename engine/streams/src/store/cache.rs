@@ -78,7 +78,7 @@ impl ReadCache {
         page.bytes.resize(size, 0);
         (page.block, page.start) = (block, offset);
         let mut read = compression::read(blocks, (block, compressed), offset, &mut page.bytes);
-        if matches!(read, Err(StorageError::Failed(_))) && size > length {
+        if read.is_err() && size > length {
             // The damage may lie in the part that was read ahead.
             page.bytes.truncate(length);
             read = compression::read(blocks, (block, compressed), offset, &mut page.bytes);

@@ -4,14 +4,17 @@
 //! a separate index file, written once. Two state files are written alternately. The older one is used if the newer is
 //! corrupt, so the Raft log keeps all entries after the older one.
 //!
-//! `[magic][u64 number][store][extra][u32 checksum]`
+//! `[magic][u64 number][store][extra][lost messages, if any][u32 checksum]`
+
+use std::collections::BTreeMap;
 
 use super::compact;
+use super::damage::{BlockImage, UNKNOWN_SUBJECT};
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, BLOCK_HEADER_BYTES};
 use super::segment::{Segment, SparseSlots, SLOTS_MAX};
 use super::subjects::{Subjects, NONE};
-use super::{compression, Store, StoreOptions, Totals};
+use super::{Store, StoreOptions, Totals};
 use crate::encoding::binary::{push_string, Reader};
 use crate::formats;
 
@@ -57,10 +60,14 @@ impl<B: BlockStorage> Store<B> {
                 .filter_map(|(name, _)| if let FileName::Compressed(block) = name { Some(*block) } else { None });
         store.compressed = compressed.collect();
         let mut rest = Reader(&image);
-        store.restore(&mut rest, &mut opened.warnings).ok_or_else(|| corrupt("the state file is malformed"))?;
+        let restored = store.restore(&mut rest, &mut opened.warnings);
+        store.damage.system_error.take().map_or(Ok(()), |error| Err(StorageError::Unavailable(error)))?;
+        restored.ok_or_else(|| corrupt("the state file is malformed"))?;
         opened.extra = Some(rest.string().ok_or_else(|| corrupt("the state file is truncated"))?.to_vec());
+        store.lost.restore(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         store.retire_unreferenced(&files);
-        store.take_unavailable().map_or(Ok((store, opened)), Err)
+        store.compare_files(&files);
+        Ok((store, opened))
     }
 
     /// Returns the next state file, which includes the caller's `extra`.
@@ -69,23 +76,19 @@ impl<B: BlockStorage> Store<B> {
         image.extend_from_slice(&self.checkpoints.to_le_bytes());
         self.save(&mut image);
         push_string(&mut image, extra);
+        self.lost.save(&mut image);
         image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
         image
     }
 
-    /// Reads a block and writes it back. Fails if a record is already lost and survives only in the WAL.
+    /// Reads a block and writes it back. Fails if a record is no longer readable, which then needs repair.
     pub(super) fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
-        let Some(segment) = self.segments.iter().find(|segment| segment.block == block) else { return Ok(()) };
-        let mut bytes = vec![0; segment.end as usize];
-        self.blocks.salvage(FileName::Block(block), 0, &mut bytes)?;
-        for slot in (0..segment.slots()).filter(|&slot| segment.subject(slot) != NONE) {
-            let (offset, length) = segment.extent(slot);
-            let record = bytes.get(offset as usize - 4..(offset + length) as usize);
-            if record.and_then(|record| record::verify(record, block)).is_none() {
-                return Err(StorageError::Failed(format!("{} lost data after a failed fsync", FileName::Block(block))));
-            }
+        let Some(at) = self.position_of(block) else { return Ok(()) };
+        let examined = self.examine(at)?;
+        if !examined.unreadable.is_empty() || !examined.image.faults.is_empty() {
+            return Err(StorageError::Failed(format!("{} lost data after a failed fsync", FileName::Block(block))));
         }
-        self.blocks.write(FileName::Block(block), 0, &bytes)
+        self.blocks.write(FileName::Block(block), 0, &examined.image.bytes)
     }
 
     /// Estimates the bytes that a checkpoint writes.
@@ -108,15 +111,15 @@ impl<B: BlockStorage> Store<B> {
         for segment in &self.segments {
             save_segment(segment, out);
         }
-        out.extend_from_slice(&(self.lost.len() as u32).to_le_bytes());
-        push_numbers(out, self.lost.iter().map(|seq| seq.to_le_bytes()));
+        out.extend_from_slice(&(self.damage.corrupt.len() as u32).to_le_bytes());
+        push_numbers(out, self.damage.corrupt.iter().map(u64::to_le_bytes));
     }
 
     fn restore(&mut self, rest: &mut Reader<'_>, warnings: &mut Vec<String>) -> Option<()> {
         let (messages, bytes, first_seq) = (rest.u64()?, rest.u64()?, rest.u64()?);
         let (last_seq, last_time_ns) = (rest.u64()?, rest.u64()? as i64);
         self.totals = Totals { messages, bytes, first_seq, last_seq, last_time_ns };
-        self.next_block = rest.u64()?;
+        (self.checkpointed_seq, self.next_block) = (last_seq, rest.u64()?);
         let subjects = rest.u32()?;
         let mut names = Vec::with_capacity(subjects as usize);
         for _ in 0..subjects {
@@ -129,10 +132,17 @@ impl<B: BlockStorage> Store<B> {
             self.segments.push_back(segment);
         }
         for _ in 0..rest.u32()? {
-            self.lost.push(rest.u64()?);
+            let seq = rest.u64()?;
+            match self.subject_of(seq).and(self.locate(seq)) {
+                Some((at, _)) => {
+                    self.damage.corrupt.insert(seq);
+                    self.damage.suspects.insert(self.segments[at].block);
+                }
+                // Earlier releases dropped a message whose index entry was damaged too.
+                None => self.lost.seqs.insert(seq),
+            }
         }
-        self.lost.sort_unstable();
-        self.lost.dedup();
+        self.totals.first_seq = self.next_from(0).unwrap_or(last_seq + 1);
         self.rebuild_subject_links();
         let found: u64 = self.segments.iter().map(|segment| u64::from(segment.live)).sum();
         if found != self.totals.messages {
@@ -147,7 +157,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Rebuilds each subject's count and links, scanning backwards.
-    fn rebuild_subject_links(&mut self) {
+    pub(super) fn rebuild_subject_links(&mut self) {
         let mut next = vec![0_u64; self.subjects.as_slice().len()];
         let mut ends = vec![(0_u64, 0_u32); next.len()];
         for segment in self.segments.iter_mut().rev() {
@@ -177,7 +187,7 @@ impl<B: BlockStorage> Store<B> {
         let mut segment = Segment::new(rest.u64()?, rest.u64()?, rest.i64()?);
         let (slots, end, encoding) = (rest.u32()? as usize, rest.u32()?, rest.u8()?);
         segment.end = end;
-        let block = segment.block;
+        let (block, mut before_gaps) = (segment.block, BTreeMap::new());
         if encoding == INLINE || encoding == INLINE_SPARSE {
             segment.subjects = read_u32s(rest, slots)?;
             segment.offsets = read_u32s(rest, slots)?;
@@ -189,7 +199,7 @@ impl<B: BlockStorage> Store<B> {
                 None => {
                     warnings.push(format!("{} is corrupt; rebuilt from its block", FileName::Index(block)));
                     // The next checkpoint writes it again.
-                    self.rebuild_index(&mut segment, slots);
+                    before_gaps = self.rebuild_index(&mut segment, slots)?;
                 }
             }
         }
@@ -197,18 +207,27 @@ impl<B: BlockStorage> Store<B> {
             segment.sparse =
                 Some(SparseSlots { seq_deltas: read_u32s(rest, slots)?, lengths: read_u32s(rest, slots)? });
         }
+        let mut unknown = Vec::new();
         if encoding == IN_FILE || encoding == IN_FILE_WITH_GAPS {
             let bitmap = if encoding == IN_FILE { None } else { Some(rest.bytes(slots.div_ceil(8))?) };
             let is_live = |slot: usize| bitmap.is_none_or(|bitmap| bitmap[slot / 8] & (1 << (slot % 8)) != 0);
             for slot in 0..slots {
                 match is_live(slot) {
-                    true if segment.subjects[slot] == NONE => self.lost.push(segment.seq(slot)),
+                    true if segment.subjects[slot] == NONE => unknown.push(slot),
                     true => {}
                     false => segment.subjects[slot] = NONE,
                 }
             }
         }
         segment.links = vec![0; slots];
+        if !unknown.is_empty() {
+            self.keep_unknown_slots(&mut segment, &unknown);
+        }
+        if !before_gaps.is_empty() {
+            segment.keep_live();
+            set_lengths(&mut segment, &before_gaps);
+        }
+        let slots = segment.slots();
         let lengths =
             (0..slots).filter(|&slot| segment.subject(slot) != NONE).map(|slot| u64::from(segment.extent(slot).1));
         let (live, live_bytes) = lengths.fold((0, 0), |(live, bytes), length| (live + 1, bytes + length));
@@ -217,34 +236,39 @@ impl<B: BlockStorage> Store<B> {
         Some(segment)
     }
 
-    /// Returns `None` for a failed read. An error that does not indicate corruption is saved and makes `open` fail.
-    fn check_read(&mut self, read: Result<(), StorageError>) -> Option<()> {
-        if let Err(error @ StorageError::Unavailable(_)) = &read {
-            self.unavailable = Some(error.clone());
+    /// Keeps the live messages that have neither an index entry nor a record, under a stand-in subject and without size.
+    fn keep_unknown_slots(&mut self, segment: &mut Segment, unknown: &[usize]) {
+        let id = self.subjects.intern(UNKNOWN_SUBJECT);
+        for &slot in unknown {
+            segment.subjects[slot] = id;
+            self.damage.corrupt.insert(segment.seq(slot));
         }
-        read.ok()
+        segment.keep_live();
+        let lengths = segment.sparse.iter_mut().flat_map(|sparse| &mut sparse.lengths);
+        lengths.zip(&segment.subjects).filter(|(_, subject)| **subject == id).for_each(|(length, _)| *length = 0);
+        self.damage.suspects.insert(segment.block);
     }
 
-    fn read_index(&mut self, block: u64, slots: usize) -> Option<(Vec<u32>, Vec<u32>)> {
+    /// The block has the same information, so it does not matter why this fails.
+    fn read_index(&self, block: u64, slots: usize) -> Option<(Vec<u32>, Vec<u32>)> {
         let mut bytes = vec![0; slots * 8 + 4];
-        self.check_read(self.blocks.read(FileName::Index(block), 0, &mut bytes))?;
-        let (body, checksum) = bytes.split_last_chunk()?;
-        let mut rest = Reader(body);
-        (crc32c::crc32c_append(block as u32, body) == u32::from_le_bytes(*checksum)).then_some(())?;
-        Some((read_u32s(&mut rest, slots)?, read_u32s(&mut rest, slots)?))
+        self.blocks.read(FileName::Index(block), 0, &mut bytes).ok()?;
+        decode_index(block, &bytes)
     }
 
-    /// Rebuilds a corrupt index by scanning its block. Unreadable messages get empty slots.
-    fn rebuild_index(&mut self, segment: &mut Segment, slots: usize) {
+    /// Rebuilds a corrupt index by scanning its block. Unreadable messages get empty slots. An error of the operating
+    /// system is saved and makes `open` fail.
+    ///
+    /// Returns the lengths, by sequence, of the records that do not reach the next slot's offset. A repair leaves such a
+    /// gap when it does not know where a record was.
+    fn rebuild_index(&mut self, segment: &mut Segment, slots: usize) -> Option<BTreeMap<u64, u32>> {
         segment.subjects = vec![NONE; slots];
         segment.offsets = vec![0; slots];
-        let mut bytes = vec![0; segment.end as usize];
-        let compressed = self.compressed.contains(&segment.block);
-        if self.check_read(compression::salvage(&self.blocks, (segment.block, compressed), 0, &mut bytes)).is_none() {
-            return;
-        }
+        let block = (segment.block, self.compressed.contains(&segment.block));
+        let bytes = BlockImage::read_without_faults(&self.blocks, block, 0..segment.end as usize);
+        let bytes = bytes.inspect_err(|error| self.damage.system_error = Some(error.to_string())).ok()?;
         let (mut end, mut next) = (BLOCK_HEADER_BYTES, 0);
-        let after = segment.first + slots as u64;
+        let (after, mut lengths) = (segment.first + slots as u64, BTreeMap::new());
         while let Some((start, message)) =
             record::search(&bytes, segment.block, end, segment.first + next as u64..after)
         {
@@ -254,8 +278,11 @@ impl<B: BlockStorage> Store<B> {
             segment.subjects[slot] = self.subjects.find(message.subject).unwrap_or(NONE);
             next = slot + 1;
             end = start + record::length(&bytes[start..]);
+            lengths.insert(message.seq, (end - start) as u32);
         }
         segment.offsets[next..].fill(end as u32);
+        lengths.retain(|seq, length| segment.extent((seq - segment.first) as usize).1 != *length);
+        Some(lengths)
     }
 
     /// Marks files that the checkpoint does not reference as obsolete. Their data is replayed from the Raft log, and
@@ -284,6 +311,14 @@ impl<B: BlockStorage> Store<B> {
                 return;
             }
         }
+    }
+}
+
+/// Sets the lengths of a sparse segment's records, by sequence.
+fn set_lengths(segment: &mut Segment, lengths: &BTreeMap<u64, u32>) {
+    let Some(SparseSlots { seq_deltas, lengths: stored }) = &mut segment.sparse else { return };
+    for (delta, stored) in seq_deltas.iter().zip(stored).filter(|(_, stored)| **stored > 0) {
+        *stored = lengths.get(&(segment.first + u64::from(*delta))).copied().unwrap_or(*stored);
     }
 }
 
@@ -318,6 +353,14 @@ pub(super) fn encode_index(segment: &Segment) -> Vec<u8> {
     let checksum = crc32c::crc32c_append(segment.block as u32, &bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes
+}
+
+/// Returns the subjects and offsets in an index file, or `None` if it is corrupt.
+pub(super) fn decode_index(block: u64, bytes: &[u8]) -> Option<(Vec<u32>, Vec<u32>)> {
+    let (body, checksum) = bytes.split_last_chunk()?;
+    let (mut rest, slots) = (Reader(body), body.len() / 8);
+    (crc32c::crc32c_append(block as u32, body) == u32::from_le_bytes(*checksum)).then_some(())?;
+    Some((read_u32s(&mut rest, slots)?, read_u32s(&mut rest, slots)?))
 }
 
 fn push_numbers<const N: usize>(out: &mut Vec<u8>, numbers: impl Iterator<Item = [u8; N]>) {

@@ -15,6 +15,7 @@ pub struct CheckpointWrites {
     blocks: Vec<u64>,
     state: FileName,
     image: Vec<u8>,
+    last_seq: u64,
     /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
     obsolete: Vec<(FileName, u64)>,
     removed: Vec<FileName>,
@@ -131,7 +132,8 @@ impl<B: BlockStorage> Store<B> {
         let (obsolete, kept) = std::mem::take(&mut self.obsolete).into_iter().partition(is_unreferenced);
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
-        Ok(CheckpointWrites { indexes, blocks, state, image, obsolete, removed: Vec::new(), result: Ok(()) })
+        let last_seq = self.totals.last_seq;
+        Ok(CheckpointWrites { indexes, blocks, state, image, last_seq, obsolete, removed: Vec::new(), result: Ok(()) })
     }
 
     /// Leaves what was not performed to the next checkpoint.
@@ -139,6 +141,9 @@ impl<B: BlockStorage> Store<B> {
         let failed = writes.failed_block();
         self.sync_failed.retain(|block| writes.blocks.contains(block) && Some(*block) != failed);
         self.sync_failed.extend(failed);
+        if let Some(block) = failed.filter(|_| writes.result == Err(StorageError::Missing)) {
+            self.mark_broken(block, "missing");
+        }
         self.dirty.extend(writes.blocks);
         self.obsolete.extend(writes.obsolete);
         for (block, _) in writes.indexes {
@@ -150,6 +155,7 @@ impl<B: BlockStorage> Store<B> {
             }
         }
         writes.result.inspect_err(|_| self.checkpoints -= 1)?;
+        self.checkpointed_seq = writes.last_seq;
         match self.compress {
             true => self.compress_full_blocks(),
             false => Ok(()),

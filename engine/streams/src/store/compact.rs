@@ -31,8 +31,8 @@ impl<B: BlockStorage> Store<B> {
                 if self.subject_of(seq).is_none() {
                     continue;
                 }
-                let Some(message) = self.message(seq) else {
-                    return false; // leave blocks with a corrupt message untouched
+                let Ok(Some(message)) = self.message(seq) else {
+                    return false; // the blocks stay until the message is repaired or declared lost
                 };
                 for (copy, part) in
                     [(&mut subject, message.subject), (&mut headers, message.headers), (&mut payload, message.payload)]

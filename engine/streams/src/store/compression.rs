@@ -6,19 +6,20 @@
 
 use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Level};
 
+use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::BLOCK_HEADER_BYTES;
 use super::Store;
 use crate::encoding::binary::Reader;
 
 const MAGIC: &[u8; 8] = b"nfpacked";
-const PART_BYTES: usize = 64 << 10;
+pub(super) const PART_BYTES: usize = 64 << 10;
 const PARTS_MAX: usize = 1 << 16;
 /// Maximum blocks compressed per checkpoint.
 const BLOCKS_PER_CHECKPOINT: usize = 4;
 
 /// Returns the contents of a block's compressed file.
-fn compress_block(block: &[u8]) -> Vec<u8> {
+pub(super) fn compress_block(block: &[u8]) -> Vec<u8> {
     let mut compressor = Compressor::default();
     let mut ends = Vec::new();
     let mut parts = Vec::new();
@@ -103,20 +104,26 @@ impl<B: BlockStorage> Store<B> {
         self.compress = enabled && !self.options.in_memory;
     }
 
-    /// Compresses up to `BLOCKS_PER_CHECKPOINT` full blocks, skipping unreadable ones.
+    /// Compresses up to `BLOCKS_PER_CHECKPOINT` full blocks. One with unreadable messages waits for its repair.
     pub(super) fn compress_full_blocks(&mut self) -> Result<(), StorageError> {
         let full = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
-        let plain = self.segments.iter().take(full).filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES);
-        // The next checkpoint fsyncs a dirty block, and so needs its file.
-        let is_due = |block: &u64| !self.compressed.contains(block) && !self.dirty.contains(block);
-        let plain = plain.map(|segment| (segment.block, segment.end)).filter(|(block, _)| is_due(block));
-        let next: Vec<(u64, u32)> = plain.take(BLOCKS_PER_CHECKPOINT).collect();
-        for (block, end) in next {
-            let mut bytes = vec![0; end as usize];
-            if self.blocks.read(FileName::Block(block), 0, &mut bytes).is_ok() {
-                self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))?;
+        let unreadable = self.unreadable();
+        let is_due = |at: &usize| {
+            let segment = &self.segments[*at];
+            // The next checkpoint fsyncs a dirty block, and so needs its file.
+            segment.end as usize > BLOCK_HEADER_BYTES
+                && !self.compressed.contains(&segment.block)
+                && !self.dirty.contains(&segment.block)
+                && unreadable.next_from(segment.first).is_none_or(|seq| seq >= segment.end_seq())
+        };
+        for at in (0..full).filter(is_due).take(BLOCKS_PER_CHECKPOINT).collect::<Vec<_>>() {
+            let (block, Ok(examined)) = (self.segments[at].block, self.examine(at)) else { continue };
+            if examined.unreadable.is_empty() && examined.image.faults.is_empty() {
+                self.blocks.replace(FileName::Compressed(block), &compress_block(&examined.image.bytes))?;
                 self.compressed.insert(block);
                 self.blocks.remove(FileName::Block(block))?;
+            } else {
+                self.damage.suspects.insert(block);
             }
         }
         Ok(())
@@ -128,8 +135,7 @@ impl<B: BlockStorage> Store<B> {
         (block, block_end): (u64, u32),
         content: std::ops::Range<usize>,
     ) -> Result<(), StorageError> {
-        let mut bytes = vec![0; block_end as usize];
-        read(&self.blocks, (block, true), 0, &mut bytes)?;
+        let mut bytes = BlockImage::read_without_faults(&self.blocks, (block, true), 0..block_end as usize)?;
         bytes.get_mut(content).unwrap_or_default().fill(0);
         self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))
     }

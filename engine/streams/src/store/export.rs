@@ -3,10 +3,13 @@
 //! Blocks are append-only, so they can be exported while the store is in use. Obsolete files are kept until the export
 //! ends. The receiver opens the complete set of files as its own store.
 //!
-//! Each block is verified before it is sent, so local corruption cannot replace another replica's intact data.
+//! Each block is verified before it is sent, and newly found damage ends the export. The state file lists the damage that
+//! was known at the start, so the receiver never takes it for intact data.
 
+use super::checkpoint::decode_index;
+use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
-use super::{compression, Store};
+use super::{SeqSet, Store};
 use crate::encoding::binary::Reader;
 
 /// An export in progress.
@@ -16,13 +19,14 @@ pub struct Export {
     state: Vec<u8>,
     files: Vec<(FileName, u64)>,
     offset: u64,
+    /// The messages that the state file lists as damaged.
+    corrupt: SeqSet,
 }
 
 impl<B: BlockStorage> Store<B> {
     /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
     pub fn export(&mut self, extra: &[u8]) -> Result<Export, StorageError> {
         self.write_checkpoint(extra)?;
-        self.exports += 1;
         let state = FileName::State(((self.checkpoints - 1) % 2) as u8);
         let length = self.blocks.list()?.into_iter().find(|(name, _)| *name == state).map_or(0, |(_, length)| length);
         let mut bytes = vec![0; length as usize];
@@ -35,11 +39,12 @@ impl<B: BlockStorage> Store<B> {
                 files.push((FileName::Index(segment.block), segment.slots() as u64 * 8 + 4));
             }
         }
-        Ok(Export { state: bytes, files, offset: 0 })
+        self.exports += 1;
+        Ok(Export { state: bytes, files, offset: 0, corrupt: self.damage.corrupt.clone() })
     }
 
-    /// Returns the next chunk with at most `bytes_max` file bytes, or `None` at the end. Fails on newly found corrupt
-    /// messages; they are added to [`Store::lost`], and the next export marks them as lost.
+    /// Returns the next chunk with at most `bytes_max` file bytes, or `None` at the end. Fails if it finds a
+    /// message unreadable that was not known to be.
     pub fn next_chunk(&mut self, export: &mut Export, bytes_max: usize) -> Result<Option<Vec<u8>>, StorageError> {
         while let Some(&(name, length)) = export.files.last() {
             if export.offset >= length {
@@ -47,8 +52,10 @@ impl<B: BlockStorage> Store<B> {
                 export.offset = 0;
                 continue;
             }
-            if let (FileName::Block(block), 0) = (name, export.offset) {
-                self.verify_block(block)?;
+            match (name, export.offset) {
+                (FileName::Block(block), 0) => self.verify_block(block, &export.corrupt)?,
+                (FileName::Index(block), 0) => self.verify_index(block, length)?,
+                _ => {}
             }
             let size = (length - export.offset).min(bytes_max.max(1) as u64) as usize;
             let (kind, number) = match name {
@@ -72,8 +79,8 @@ impl<B: BlockStorage> Store<B> {
             match (name, export.state.get(export.offset as usize..export.offset as usize + size)) {
                 (FileName::State(_), Some(state)) => buffer.copy_from_slice(state),
                 (FileName::Block(block), _) => {
-                    let compressed = self.compressed.contains(&block);
-                    compression::salvage(&self.blocks, (block, compressed), export.offset, buffer).map_err(missing)?;
+                    let (block, start) = ((block, self.compressed.contains(&block)), export.offset as usize);
+                    buffer.copy_from_slice(&BlockImage::read_without_faults(&self.blocks, block, start..start + size)?);
                 }
                 _ => self.blocks.read(name, export.offset, buffer).map_err(missing)?,
             }
@@ -83,20 +90,25 @@ impl<B: BlockStorage> Store<B> {
         Ok(None)
     }
 
-    /// Reads every message of a block to detect corruption.
-    fn verify_block(&mut self, block: u64) -> Result<(), StorageError> {
-        self.pages.invalidate(block);
-        let segment = self.segments.iter().find(|segment| segment.block == block);
-        let seqs =
-            segment.map_or_else(Vec::new, |segment| (0..segment.slots()).map(|slot| segment.seq(slot)).collect());
-        let lost_before = self.lost.len();
-        for seq in seqs {
-            let _read = self.message(seq);
+    fn verify_block(&mut self, block: u64, known: &SeqSet) -> Result<(), StorageError> {
+        let Some(at) = self.position_of(block) else { return Ok(()) };
+        let Some(found) = self.examine(at)?.unreadable.into_iter().find(|one| !known.contains(one.seq)) else {
+            return Ok(());
+        };
+        self.damage.suspects.insert(block);
+        Err(StorageError::Failed(found.to_string()))
+    }
+
+    /// A damaged index is written again by the checkpoint of the next export.
+    fn verify_index(&mut self, block: u64, length: u64) -> Result<(), StorageError> {
+        let (name, mut bytes) = (FileName::Index(block), vec![0; length as usize]);
+        if self.blocks.read(name, 0, &mut bytes).is_ok() && decode_index(block, &bytes).is_some() {
+            return Ok(());
         }
-        match self.lost.len() - lost_before {
-            0 => Ok(()),
-            lost => Err(StorageError::Failed(format!("{lost} messages cannot be read"))),
+        if let Some(at) = self.position_of(block) {
+            self.segments[at].indexed = false;
         }
+        Err(StorageError::Failed(format!("{name} cannot be read, and is written again")))
     }
 
     /// Ends an export, allowing obsolete files to be deleted.

@@ -53,9 +53,9 @@ pub enum StorageError {
     Full,
     /// The file does not exist or is too short.
     Missing,
-    /// The file may be intact: the system is out of descriptors or memory, access is denied, or the format is newer.
+    /// The file may be intact: the operating system reports an error, or the format is newer.
     Unavailable(String),
-    /// Any other error, with its message.
+    /// The content is damaged, or a write failed for a reason that is given here.
     Failed(String),
 }
 
@@ -112,6 +112,10 @@ pub trait BlockStorage {
     }
     /// Removes the file. A missing file is not an error.
     fn remove(&mut self, name: FileName) -> Result<(), StorageError>;
+    /// Keeps a file for the operator before its damaged messages, from `first_seq` on, are removed.
+    fn quarantine(&mut self, _name: FileName, _first_seq: u64) -> Result<(), StorageError> {
+        Ok(())
+    }
     /// All files with their lengths.
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError>;
     /// Returns the file's bytes if they are in memory, for zero-copy reads.

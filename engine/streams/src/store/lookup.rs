@@ -3,13 +3,14 @@
 //! Literal filters follow the per-subject links between messages. Wildcard filters scan the subject IDs in the index
 //! and cache each match result.
 
+use std::convert::Infallible;
+
 use natsfleet_core::subjects::subject;
 
 use super::files::BlockStorage;
 use super::filter::{Filter, FEW_SUBJECTS};
-use super::segment::Segment;
 use super::subjects::{SubjectId, NONE};
-use super::Store;
+use super::{Store, Unreadable};
 
 impl<B: BlockStorage> Store<B> {
     /// The first message at or after `seq`.
@@ -116,7 +117,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Returns the subject's next message after `seq`, which may itself be deleted.
-    fn follow_links(&self, id: SubjectId, seq: u64) -> Option<u64> {
+    pub(super) fn follow_links(&self, id: SubjectId, seq: u64) -> Option<u64> {
         let mut at = seq;
         loop {
             let Some((segment, slot)) = self.locate(at).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)))
@@ -220,38 +221,64 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// When a message was published.
-    pub fn time_of(&mut self, seq: u64) -> Option<i64> {
-        self.message(seq).map(|message| message.time_ns)
+    pub fn time_of(&mut self, seq: u64) -> Result<Option<i64>, Unreadable> {
+        Ok(self.message(seq)?.map(|message| message.time_ns))
+    }
+
+    /// When the first message was published, or `i64::MIN` without one. While that message is unreadable, this is when
+    /// its block was begun.
+    pub fn first_time_ns(&mut self) -> i64 {
+        match self.time_of(self.totals.first_seq) {
+            Ok(time_ns) => time_ns,
+            Err(unreadable) => self.locate(unreadable.seq).map(|(at, _)| self.segments[at].first_time_ns),
+        }
+        .unwrap_or(i64::MIN)
     }
 
     /// The first message published at `time_ns` or later.
-    pub fn seq_at(&mut self, time_ns: i64) -> Option<u64> {
+    pub fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, Unreadable> {
+        self.search_time(time_ns, Self::time_of)
+    }
+
+    /// Pins the messages that [`Store::pinned_seq_at`] reads.
+    pub(crate) fn pin_seq_at(&mut self, time_ns: i64) -> Result<(), Unreadable> {
+        let pin = |store: &mut Self, seq| store.pin(seq).map(|()| store.pinned(seq).map(|message| message.time_ns));
+        self.search_time(time_ns, pin).map(drop)
+    }
+
+    /// Like `seq_at`, while an entry is applied.
+    pub(crate) fn pinned_seq_at(&mut self, time_ns: i64) -> Option<u64> {
+        let time_of = |store: &mut Self, seq| Ok::<_, Infallible>(store.pinned(seq).map(|message| message.time_ns));
+        let Ok(found) = self.search_time(time_ns, time_of);
+        found
+    }
+
+    fn search_time<E>(
+        &mut self,
+        time_ns: i64,
+        mut time_of: impl FnMut(&mut Self, u64) -> Result<Option<i64>, E>,
+    ) -> Result<Option<u64>, E> {
         let after = self.segments.partition_point(|segment| segment.first_time_ns < time_ns);
         if let Some(at) = after.checked_sub(1) {
-            let (mut low, mut high) = (0, self.segments.get(at).map_or(0, Segment::slots));
+            let (mut low, mut high) = (0, self.segments[at].slots());
             while low < high {
                 let middle = (low + high) / 2;
-                let slot = self.segments.get(at)?.next_live(middle);
-                if slot >= high {
-                    high = middle;
-                    continue;
-                }
-                let seq = self.segments.get(at)?.seq(slot);
-                // Treat unreadable messages as older, since they cannot be returned anyway.
-                if self.time_of(seq).is_none_or(|time| time < time_ns) {
+                let slot = self.segments[at].next_live(middle);
+                let seq = self.segments[at].seq(slot);
+                // A lost message has no time. Counting it as later makes the result too early at worst.
+                if slot < high && time_of(self, seq)?.is_some_and(|time| time < time_ns) {
                     low = slot + 1;
                 } else {
                     high = middle;
                 }
             }
-            let segment = self.segments.get(at)?;
+            let segment = &self.segments[at];
             let slot = segment.next_live(low);
             if slot < segment.slots() {
-                return Some(segment.seq(slot));
+                return Ok(Some(segment.seq(slot)));
             }
         }
-        let first = self.segments.get(after)?.first;
-        self.next_from(first)
+        Ok(self.segments.get(after).and_then(|segment| self.next_from(segment.first)))
     }
 
     /// Returns the last sequence up to `up_to` of each matching subject, sorted.

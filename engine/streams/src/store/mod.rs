@@ -4,27 +4,32 @@
 //! subject ([`subjects`]), regardless of message size. Blocks are written lazily; a restart loads the last
 //! [`checkpoint`] and replays the Raft log from there.
 //!
-//! Invariants: a block is never appended to after a restart, so checkpointed data changes only by erasure. A file is
-//! deleted only when no checkpoint refers to it.
+//! A block is never appended to after a restart, so checkpointed data changes only by erasure and [`repair`]. A file is
+//! deleted only when no checkpoint refers to it. [`invariants`] has the rules for the state in memory.
 
 mod cache;
 mod checkpoint;
 mod checkpoint_writes;
 mod compact;
 mod compression;
+mod damage;
 mod export;
 mod files;
 mod filter;
+mod invariants;
 mod lookup;
 mod prefetch;
+mod read;
 mod record;
+mod repair;
 mod segment;
+mod seq_set;
 mod subjects;
 mod tail;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
@@ -32,10 +37,14 @@ pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
 pub use prefetch::ReadWindow;
+pub use read::Unreadable;
 pub use record::Message;
+pub use repair::{CopyMismatch, Lost, RepairedBlock};
+pub use seq_set::SeqSet;
 pub use subjects::{Subject, SubjectId};
 
 use cache::ReadCache;
+use damage::Damage;
 use segment::{Segment, SLOTS_MAX};
 use subjects::{Subjects, NONE};
 use tail::Tail;
@@ -102,15 +111,20 @@ pub struct Store<B: BlockStorage> {
     dirty: Vec<u64>,
     sync_failed: Vec<u64>,
     checkpoints: u64,
+    /// The last sequence in the newest durable checkpoint.
+    checkpointed_seq: u64,
     /// The storage is writing the last checkpoint in the background.
     is_checkpointing: bool,
     /// Exports in progress. No file is deleted while there is one.
     exports: u32,
     write_error: Option<StorageError>,
-    /// Sequences of corrupt messages.
-    lost: Vec<u64>,
-    /// The last read error that does not indicate corruption.
-    unavailable: Option<StorageError>,
+    damage: Damage,
+    /// Records that replace unreadable ones and are not in their block yet, by sequence.
+    copies: BTreeMap<u64, Vec<u8>>,
+    /// The records that the current step of an entry reads, by sequence.
+    pins: BTreeMap<u64, Vec<u8>>,
+    has_missed_read: bool,
+    lost: Lost,
 }
 
 impl<B: BlockStorage> Store<B> {
@@ -132,11 +146,15 @@ impl<B: BlockStorage> Store<B> {
             dirty: Vec::new(),
             sync_failed: Vec::new(),
             checkpoints: 0,
+            checkpointed_seq: 0,
             is_checkpointing: false,
             exports: 0,
             write_error: None,
-            lost: Vec::new(),
-            unavailable: None,
+            damage: Damage::default(),
+            copies: BTreeMap::new(),
+            pins: BTreeMap::new(),
+            has_missed_read: false,
+            lost: Lost::default(),
         }
     }
 
@@ -181,30 +199,14 @@ impl<B: BlockStorage> Store<B> {
         !self.obsolete.is_empty()
     }
 
-    /// Takes the error that made a read return `None` for a message that may be intact.
-    pub fn take_unavailable(&mut self) -> Option<StorageError> {
-        self.unavailable.take()
+    /// Returns the last sequence in the newest checkpoint. A replay of the log would store the later messages again.
+    pub(crate) fn checkpointed_seq(&self) -> u64 {
+        self.checkpointed_seq
     }
 
     /// Estimates the bytes that two checkpoints would free.
     pub fn garbage_bytes(&self) -> u64 {
         self.obsolete.len() as u64 * u64::from(self.options.block_bytes) / 2
-    }
-
-    /// Like `message`, but records no failure. A WAL replay can meet a message that a later entry has already erased.
-    pub(crate) fn peek(&mut self, seq: u64) -> Option<Message<'_>> {
-        let lost = self.lost.len();
-        if self.message(seq).is_none() {
-            self.lost.truncate(lost);
-            self.unavailable = None;
-            return None;
-        }
-        self.message(seq)
-    }
-
-    /// Returns the sequences found to be corrupt.
-    pub fn lost(&self) -> &[u64] {
-        &self.lost
     }
 
     /// Returns the size that the API reports for a message with these part lengths.
@@ -360,46 +362,9 @@ impl<B: BlockStorage> Store<B> {
         self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
     }
 
-    /// Reads a message. Returns `None` if it does not exist or is corrupt; corrupt ones are added to [`Store::lost`].
-    /// See also [`Store::take_unavailable`].
-    #[inline]
-    pub fn message(&mut self, seq: u64) -> Option<Message<'_>> {
-        let (at, slot) = self.locate(seq)?;
-        let segment = self.segments.get(at).filter(|segment| segment.subject(slot) != NONE)?;
-        let (offset, length) = segment.extent(slot);
-        let (block, end) = (segment.block, segment.end);
-        if let Some(record) = self.tail.get(block, u64::from(offset), length as usize) {
-            return record::read(record);
-        }
-        if !self.unwritten_tails.is_empty() {
-            let tails = self.unwritten_tails.iter();
-            if let Some(record) = tails.filter_map(|tail| tail.get(block, u64::from(offset), length as usize)).next() {
-                return record::read(record);
-            }
-        }
-        let name = FileName::Block(block);
-        if self.blocks.resident(name).is_some() {
-            let file = self.blocks.resident(name)?;
-            return record::read(file.get(offset as usize..(offset + length) as usize)?);
-        }
-        // Do not read ahead past the flushed part of the block.
-        let unwritten = self
-            .unwritten_tails
-            .iter()
-            .chain(self.has_active_block.then_some(&self.tail))
-            .find(|tail| tail.block == block);
-        let end = unwritten.map_or(u64::from(end), Tail::written_to);
-        let compressed = self.compressed.contains(&block);
-        let bytes = self.pages.get(&self.blocks, (block, end, compressed), u64::from(offset) - 4, length as usize + 4);
-        if let Err(error @ StorageError::Unavailable(_)) = bytes {
-            self.unavailable = Some(error);
-            return None;
-        }
-        let message = bytes.ok().and_then(|bytes| record::verify(bytes, block)).filter(|message| message.seq == seq);
-        if message.is_none() && !self.lost.contains(&seq) {
-            self.lost.push(seq);
-        }
-        message
+    /// Returns the size that the API reports for a message, without reading from disk.
+    pub fn size_of(&self, seq: u64) -> Option<u64> {
+        self.subject_of(seq).and(self.locate(seq)).map(|(at, slot)| self.accounted_size(at, slot))
     }
 
     /// Removes a message and returns its subject ID, which can still be looked up.
@@ -412,6 +377,10 @@ impl<B: BlockStorage> Store<B> {
             segment.remove(slot);
         }
         self.unlink_from_subject(id, seq);
+        self.damage.forget(seq);
+        if !self.copies.is_empty() {
+            self.copies.remove(&seq);
+        }
         if self.totals.first_seq == seq {
             self.totals.first_seq = self.next_from(seq + 1).unwrap_or(self.totals.last_seq + 1);
         }
@@ -472,12 +441,12 @@ impl<B: BlockStorage> Store<B> {
     fn retire_segment(&mut self, segment: &Segment) {
         self.unwritten_tails.retain(|tail| tail.block != segment.block);
         self.pages.invalidate(segment.block);
+        self.damage.broken.remove(&segment.block);
         if self.options.in_memory && self.exports == 0 {
             let _ = self.blocks.remove(FileName::Block(segment.block)); // no checkpoint refers to it
             return;
         }
-        let name = if self.compressed.contains(&segment.block) { FileName::Compressed } else { FileName::Block };
-        self.obsolete.push((name(segment.block), self.checkpoints));
+        self.obsolete.push((self.file_of(segment.block), self.checkpoints));
         if segment.indexed {
             self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
@@ -503,8 +472,10 @@ impl<B: BlockStorage> Store<B> {
                 self.write_error = Some(error);
             }
         } else if !self.tail_holds_unwritten(block, start) {
-            if let Err(error) = self.blocks.erase(FileName::Block(block), start, content.len()) {
-                self.write_error = Some(error);
+            match self.blocks.erase(FileName::Block(block), start, content.len()) {
+                Ok(()) => {}
+                Err(StorageError::Missing) => self.mark_broken(block, "missing"),
+                Err(error) => self.write_error = Some(error),
             }
             if !self.dirty.contains(&block) {
                 self.dirty.push(block);
@@ -528,6 +499,7 @@ impl<B: BlockStorage> Store<B> {
             self.retire_segment(&segment);
         }
         self.subjects.clear();
+        (self.damage.corrupt, self.damage.faulted, self.copies, self.lost) = Default::default();
         self.totals = Totals { messages: 0, bytes: 0, first_seq: self.totals.last_seq + 1, ..self.totals };
         purged
     }

@@ -81,6 +81,21 @@ pub(super) fn push(out: &mut Vec<u8>, block: u64, chain: &mut u32, message: Mess
     out.extend_from_slice(&chain.to_le_bytes());
 }
 
+/// Returns a message as a record that belongs to no block, for [`read`].
+pub(super) fn encode(message: Message<'_>) -> Vec<u8> {
+    let mut record = Vec::new();
+    push(&mut record, 0, &mut 0, message);
+    record
+}
+
+/// Recomputes a record's chain value. `bytes` starts with the previous one.
+pub(super) fn rechain(bytes: &mut [u8]) {
+    let Some((rest, chain)) = bytes.split_last_chunk_mut::<4>() else { return };
+    if let Some((previous, checksum)) = rest.first_chunk().zip(rest.last_chunk::<4>()) {
+        *chain = crc32c::crc32c_append(u32::from_le_bytes(*previous), checksum).to_le_bytes();
+    }
+}
+
 /// Reads a record's length field.
 pub(super) fn length(record: &[u8]) -> usize {
     (Reader(record).u32().unwrap_or(0) & !HAS_HEADERS) as usize

@@ -169,8 +169,9 @@ impl Segment {
         self.slots() >= 64 && self.live as usize * 4 <= self.slots() && self.keep_live()
     }
 
+    /// Drops the empty slots. Returns true if this invalidates the index file.
     #[cold]
-    fn keep_live(&mut self) -> bool {
+    pub(super) fn keep_live(&mut self) -> bool {
         let mut compacted =
             Self { sparse: Some(SparseSlots::default()), ..Self::new(self.block, self.first, self.first_time_ns) };
         for slot in (0..self.slots()).filter(|&slot| self.subject(slot) != NONE) {
@@ -195,6 +196,27 @@ impl Segment {
         self.live += 1;
         self.live_bytes += u64::from(length);
         self.end = self.end.max(offset + length);
+    }
+
+    /// Gives a sparse slot of unknown content the first free place after the records before it. Returns false if a
+    /// record of `length` does not fit there.
+    pub(super) fn fill_slot(&mut self, slot: usize, subject: SubjectId, length: u32) -> bool {
+        let is_placed = |&(_, length): &(u32, u32)| length > 0;
+        let before = (0..slot).rev().map(|slot| self.extent(slot)).find(is_placed);
+        let offset = before.map_or(BLOCK_HEADER_BYTES as u32, |(offset, length)| offset + length);
+        let limit = self.next_placed_offset(slot);
+        let Some(sparse) = self.sparse.as_mut().filter(|_| u64::from(offset) + u64::from(length) <= limit.into())
+        else {
+            return false;
+        };
+        (sparse.lengths[slot], self.offsets[slot], self.subjects[slot]) = (length, offset, subject);
+        self.live_bytes += u64::from(length);
+        true
+    }
+
+    fn next_placed_offset(&self, slot: usize) -> u32 {
+        let mut later = (slot + 1..self.slots()).map(|slot| self.extent(slot));
+        later.find(|&(_, length)| length > 0).map_or(self.end, |(offset, _)| offset)
     }
 
     /// Converts to a dense index if the sequences are consecutive.

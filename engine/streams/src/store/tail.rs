@@ -37,6 +37,10 @@ impl Tail {
 
     #[inline]
     pub(super) fn push(&mut self, message: Message<'_>) {
+        // Not done by `write`, so that the newest message is always in memory.
+        if self.bytes.len() >= KEEP_BYTES && self.written == self.bytes.len() {
+            self.release();
+        }
         record::push(&mut self.bytes, self.block, &mut self.chain, message);
     }
 
@@ -77,11 +81,16 @@ impl Tail {
             blocks.write(FileName::Block(self.block), self.start + self.written as u64, rest)?;
             self.written = self.bytes.len();
         }
-        if self.bytes.len() >= KEEP_BYTES || blocks.resident(FileName::Block(self.block)).is_some() {
-            self.start += self.bytes.len() as u64;
-            self.bytes.clear();
-            self.written = 0;
+        if blocks.resident(FileName::Block(self.block)).is_some() {
+            self.release();
         }
         Ok(())
+    }
+
+    /// Drops the buffered bytes, which must all be flushed.
+    fn release(&mut self) {
+        self.start += self.bytes.len() as u64;
+        self.bytes.clear();
+        self.written = 0;
     }
 }

@@ -75,7 +75,7 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     };
     assert_eq!(totals.bytes, model.messages.values().map(bytes).sum::<u64>());
     for (&seq, stored) in &model.messages {
-        let message = store.message(seq).unwrap_or_else(|| panic!("{seq} is missing"));
+        let message = store.message(seq).unwrap().unwrap_or_else(|| panic!("{seq} is missing"));
         assert_eq!((message.seq, message.time_ns), (seq, stored.time_ns));
         assert_eq!((message.subject, message.payload), (stored.subject.as_bytes(), &stored.payload[..]));
         assert_eq!(message.headers, headers_of(stored));
@@ -114,7 +114,7 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     }
     for time_ns in [0, middle as i64 * 10, middle as i64 * 10 + 1, i64::MAX] {
         let want = model.messages.iter().find(|(_, stored)| stored.time_ns >= time_ns).map(|(&seq, _)| seq);
-        assert_eq!(store.seq_at(time_ns), want, "at {time_ns}");
+        assert_eq!(store.seq_at(time_ns), Ok(want), "at {time_ns}");
     }
     let missing: u64 = store.gaps().iter().map(|(from, to)| to - from + 1).sum();
     let span = if model.messages.is_empty() { 0 } else { totals.last_seq + 1 - totals.first_seq };
@@ -154,7 +154,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
                 let id = if erase { store.erase(seq) } else { store.remove(seq) };
                 let stored = model.messages.remove(&seq).unwrap();
                 assert_eq!(store.subject(id.unwrap()).unwrap().name(), stored.subject.as_bytes());
-                assert!(store.remove(seq).is_none() && store.message(seq).is_none());
+                assert!(store.remove(seq).is_none() && store.message(seq) == Ok(None));
             }
             Step::RemoveOldest(count) => {
                 for _ in 0..count {
@@ -188,9 +188,10 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
                 store.set_compression(compress);
                 // An erased message reappears as corrupt until log replay erases it again.
                 model = saved.clone();
-                model.messages.retain(|&seq, _| store.message(seq).is_some() || store.remove(seq).is_none());
+                model.messages.retain(|&seq, _| store.message(seq).is_ok() || store.remove(seq).is_none());
             }
         }
+        assert_eq!(store.check_invariants(), Ok(()), "after {step:?}");
     }
     check(&mut store, &model);
     assert!(in_memory || store.checkpoint(b"").is_ok());
@@ -233,7 +234,7 @@ fn corrupt_checkpoint_falls_back_to_older() {
     assert_eq!(opened.extra.as_deref(), Some(&b"1"[..]));
     assert_eq!(opened.warnings, ["state.0 is corrupt"]);
     assert_eq!(store.totals().messages, 100);
-    assert!((1..=100).all(|seq| store.message(seq).is_some()));
+    assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
     let mut blocks = store.into_blocks();
     blocks.write(FileName::State(1), 40, b"damage").unwrap();
     assert!(Store::open(blocks, options(false)).is_err());
@@ -248,10 +249,13 @@ fn full_blocks_are_compressed_when_enabled() {
     store.set_compression(true);
     (0..10).for_each(|_| store.checkpoint(b"2").unwrap());
     assert!(size(&store) < before);
-    assert!((1..=100).all(|seq| store.message(seq).is_some()));
+    assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
     store.erase(7);
     let (mut store, opened) = Store::open(store.into_blocks(), options(false)).unwrap();
-    assert_eq!((opened.warnings.len(), store.message(7).is_none(), store.message(8).is_some()), (0, true, true));
+    assert_eq!(
+        (opened.warnings.len(), store.message(7).is_err(), store.message(8).unwrap().is_some()),
+        (0, true, true)
+    );
 }
 
 #[test]
@@ -263,13 +267,13 @@ fn corrupt_messages_are_not_served() {
     blocks.write(FileName::Block(2), 30, b"damage").unwrap();
     let (mut store, opened) = Store::open(Disk(blocks), options(false)).unwrap();
     assert_eq!(opened.warnings, ["1.idx is corrupt; rebuilt from its block"]);
-    let lost: Vec<u64> = (1..=100).filter(|&seq| store.message(seq).is_none()).collect();
-    assert_eq!((lost.len(), store.lost()), (1, &lost[..]));
+    let damaged: SeqSet = (1..=100).filter(|&seq| store.message(seq).is_err()).collect();
+    assert_eq!((damaged.len(), store.corrupt()), (1, &damaged));
     assert_eq!(store.totals().messages, 100);
 }
 
 #[test]
-fn unrecoverable_messages_are_reported_lost() {
+fn message_without_index_entry_and_record_stays_in_the_store() {
     let mut store = store_with_messages(100);
     store.remove(3);
     store.checkpoint(b"1").unwrap();
@@ -277,9 +281,10 @@ fn unrecoverable_messages_are_reported_lost() {
     blocks.write(FileName::Index(0), 8, b"damage").unwrap();
     blocks.write(FileName::Block(0), 30, b"damage").unwrap();
     let (mut store, opened) = Store::open(Disk(blocks), options(false)).unwrap();
-    assert_eq!(opened.warnings, ["0.idx is corrupt; rebuilt from its block", "found 98 messages, expected 99"]);
-    assert_eq!(store.lost(), [1]);
-    assert_eq!((4..=100).filter(|&seq| store.message(seq).is_none()).count(), 0);
+    assert_eq!(opened.warnings, ["0.idx is corrupt; rebuilt from its block"]);
+    assert_eq!((store.totals().messages, store.check_invariants()), (99, Ok(())));
+    assert!(store.message(1).is_err() && store.check_index().is_err());
+    assert_eq!((4..=100).filter(|&seq| store.message(seq).unwrap().is_none()).count(), 0);
 }
 
 #[test]
@@ -304,9 +309,9 @@ fn active_block_is_readable_from_disk() {
         let old = seq * 7919 % seq + 1;
         assert!([1, old, seq / 2 + 1, seq]
             .into_iter()
-            .all(|seq| store.message(seq).is_some_and(|m| m.payload == payload)));
+            .all(|seq| store.message(seq).unwrap().is_some_and(|m| m.payload == payload)));
     }
-    assert!(store.lost().is_empty());
+    assert!(!store.needs_repair());
 }
 
 #[test]
@@ -342,7 +347,9 @@ fn export_is_a_point_in_time_snapshot() {
         store.end_export(export);
         let (mut other, opened) = Store::open(blocks, options(false)).unwrap();
         assert_eq!((opened.extra.as_deref(), opened.warnings.len()), (Some(&b"mine"[..]), 0));
-        assert!((1..=100).all(|seq| other.message(seq).is_some_and(|message| message.payload == b"0123456789")));
+        assert!(
+            (1..=100).all(|seq| other.message(seq).unwrap().is_some_and(|message| message.payload == b"0123456789"))
+        );
         assert_eq!(other.totals().last_seq, 100);
     }
 }
@@ -359,12 +366,12 @@ fn writes_resume_after_space_is_freed() {
     store.retry_writes();
     assert_eq!(store.write_error(), Some(&StorageError::Full));
     assert_eq!(store.checkpoint(b""), Err(StorageError::Full));
-    assert!((1..=100).all(|seq| store.message(seq).is_some()));
+    assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
     has_space.set(true);
     store.retry_writes();
     assert_eq!(store.write_error(), None);
     assert_eq!(store.checkpoint(b""), Ok(()));
-    assert!((1..=100).all(|seq| store.message(seq).is_some()));
+    assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
 }
 
 #[test]
@@ -380,7 +387,7 @@ fn failed_fsync_is_repaired_by_next_checkpoint() {
     syncs.set(true);
     store.checkpoint(b"").unwrap();
     let (mut store, _) = Store::open(store.into_blocks().on_disk, options(false)).unwrap();
-    assert!((1..=100).all(|seq| store.message(seq).is_some()));
+    assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
 }
 
 /// A disk with a page cache. As on Linux, a failed fsync marks the pages clean.

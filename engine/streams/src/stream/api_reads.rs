@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::{InfoTemplate, ReplicaList, Stream};
 use crate::api::Effects;
 use crate::encoding::json::Fields;
-use crate::query::{get_message, with_read_check};
+use crate::query::get_message;
 use crate::store::BlockStorage;
 
 /// The bodies of a message get that the control plane would accept unchanged.
@@ -33,7 +33,7 @@ impl<B: BlockStorage> Stream<B> {
         let mut fields = Fields(out);
         template.push_cluster(&mut fields, replicas)?;
         fields.time(r#","ts":"#, now_ns).raw("}");
-        (!self.is_corrupt()).then_some(())
+        (!self.needs_repair()).then_some(())
     }
 
     /// Writes the response to `CONSUMER.INFO`.
@@ -56,14 +56,14 @@ impl<B: BlockStorage> Stream<B> {
         template.push_cluster(&mut fields, replicas)?;
         consumer.push_status(&mut fields, now_ns);
         fields.raw("}");
-        (!self.is_corrupt()).then_some(())
+        (!self.needs_repair()).then_some(())
     }
 
     /// Writes the response to `STREAM.MSG.GET` for a client that may read every subject.
     pub fn push_message(&mut self, out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
         serde_json::from_slice::<CommonGet>(body).ok()?;
         let request = serde_json::from_slice(body).ok()?;
-        let found = with_read_check(self.contents.store_mut(), |store| get_message(store, &request)).ok()?.ok()?;
+        let found = get_message(self.contents.store_mut(), &request).ok()?;
         let mut fields = Fields(out);
         fields.raw(r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","message":"#);
         for (at, (key, value)) in found.get("message")?.as_object()?.iter().enumerate() {
@@ -74,6 +74,6 @@ impl<B: BlockStorage> Stream<B> {
             };
         }
         fields.raw("}}");
-        (!self.is_corrupt()).then_some(())
+        (!self.needs_repair()).then_some(())
     }
 }

@@ -1,18 +1,72 @@
 //! Applies committed entries, deterministically on every replica.
+//!
+//! An entry is applied in steps: the expiry of one message, one publish, or one other record. A step reads the stored
+//! messages that it needs before it changes anything, so an entry can stop at an unreadable one and continue later.
 
+use super::commands::check_command;
+use super::consumer_commands;
+use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
+use crate::dead_letters::has_dead_letters;
 use crate::encoding::binary::Reader;
-use crate::entry::{self, InboundMessage, InboundMessages, RecordKind};
+use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
 use crate::formats::Format;
 use crate::publish::send_rejection;
-use crate::store::BlockStorage;
+use crate::sourcing::SourcedMessage;
+use crate::store::{BlockStorage, Unreadable};
+
+/// How much of an entry is applied.
+#[derive(Debug, Default)]
+pub(super) struct Cursor {
+    is_begun: bool,
+    records: usize,
+    /// Within the current record.
+    publishes: usize,
+}
+
+/// With more consumer records than this waiting for the log, the leader neither delivers nor accepts acks.
+const REFUSED_BYTES_MAX: usize = 1 << 20;
 
 impl<B: BlockStorage> Stream<B> {
-    /// Applies a committed entry.
-    pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
-        self.log.begin_entry(index);
-        let Some((format, (time_ns, records))) = entry::format_of(data).zip(entry::decode(data)) else { return };
+    /// Returns why a committed entry cannot be applied. Skipping it would make this replica differ from the others.
+    pub fn check_entry(&self, data: &[u8]) -> Result<(), String> {
+        let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
+        records.filter(|(kind, _)| *kind == RecordKind::Command).try_for_each(|(_, body)| check_command(body))
+    }
+
+    /// Applies the rest of an entry.
+    pub(super) fn apply_from(
+        &mut self,
+        index: u64,
+        data: &[u8],
+        cursor: &mut Cursor,
+        out: &mut Effects,
+    ) -> Result<(), Unreadable> {
+        self.contents.store().check_index()?;
+        let Some((format, (time_ns, records))) = entry::format_of(data).zip(entry::decode(data)) else {
+            self.log.set_applied(index);
+            return Ok(());
+        };
+        if !std::mem::replace(&mut cursor.is_begun, true) {
+            self.begin_entry(data, format, time_ns, out);
+        }
+        for (kind, body) in records.skip(cursor.records) {
+            self.finish_expiry(out)?;
+            match kind {
+                RecordKind::Publishes => self.apply_publishes(body, cursor, out)?,
+                _ => self.apply_record(index, kind, body, out)?,
+            }
+            (cursor.records, cursor.publishes) = (cursor.records + 1, 0);
+        }
+        self.finish_expiry(out)?;
+        self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
+        self.log.set_applied(index);
+        self.log.end_entry(self.contents.store());
+        Ok(())
+    }
+
+    fn begin_entry(&mut self, data: &[u8], format: Format, time_ns: i64, out: &mut Effects) {
         if self.env.time_ns() == i64::MIN {
             self.adopt_first_seq(data);
         }
@@ -28,54 +82,92 @@ impl<B: BlockStorage> Stream<B> {
             schedules.on_clock_step(store, step);
         }
         self.expire(out);
-        for (kind, body) in records {
-            if kind == RecordKind::Publishes {
-                self.report_if_traced(body, out);
-            }
-            let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
-            let ctx = &mut env.context(out);
-            match kind {
-                RecordKind::Publishes => {
-                    InboundMessages::new(body).for_each(|message| publisher.publish(&message, ingest, contents, ctx))
-                }
-                RecordKind::Publisher => {
-                    if publisher.apply(Reader(body), ingest, contents, ctx) {
-                        self.leader.end_firing();
-                    }
-                }
-                RecordKind::Time => {
-                    if let Some(from) = Reader(body).u64() {
-                        log.compute_digest(from, contents);
-                    }
-                }
-                RecordKind::Deliveries => contents.apply_deliveries(Reader(body), ctx),
-                RecordKind::ConsumerProgress => contents.consumers_mut().apply_progress(Reader(body), ctx),
-                RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
-                RecordKind::Sourced => sourcing.apply(Reader(body), ingest, contents, ctx),
-                RecordKind::DeadLetter => self.dead_letters.apply(Reader(body), ingest, contents, ctx),
-                RecordKind::Command => self.apply_command(Reader(body), out),
-            }
-        }
-        self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
-        self.log.end_entry(self.contents.store());
     }
 
-    /// Expires messages, message IDs and idle batches.
+    fn apply_publishes(&mut self, body: &[u8], cursor: &mut Cursor, out: &mut Effects) -> Result<(), Unreadable> {
+        self.report_if_traced(body, out);
+        let Self { env, contents, ingest, publisher, has_diverged, .. } = self;
+        let ctx = &mut env.context(out);
+        // What the dry run of a trace could not read has changed nothing.
+        contents.store_mut().unpin();
+        for message in InboundMessages::new(body).skip(cursor.publishes) {
+            publisher.pin_reads(&message, contents.store_mut(), ctx)?;
+            publisher.publish(&message, ingest, contents, ctx);
+            *has_diverged |= !contents.store_mut().unpin();
+            cursor.publishes += 1;
+        }
+        Ok(())
+    }
+
+    fn apply_record(&mut self, index: u64, kind: RecordKind, body: &[u8], out: &mut Effects) -> Result<(), Unreadable> {
+        let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
+        let ctx = &mut env.context(out);
+        contents.store_mut().unpin();
+        match kind {
+            RecordKind::Publishes => {}
+            RecordKind::Publisher => {
+                if publisher.apply(Reader(body), ingest, contents, ctx) {
+                    self.leader.end_firing();
+                }
+            }
+            RecordKind::Time => {
+                if let Some(from) = Reader(body).u64() {
+                    log.compute_digest(index, from, contents);
+                }
+            }
+            RecordKind::Deliveries => contents.apply_deliveries(Reader(body), ctx),
+            RecordKind::ConsumerProgress => contents.consumers_mut().apply_progress(Reader(body), ctx),
+            RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
+            RecordKind::Sourced => {
+                if let Some(subject) = ctx.config.allow_msg_counter.then(|| SourcedMessage::subject_in(body)).flatten()
+                {
+                    contents.store_mut().pin_last(subject)?;
+                }
+                sourcing.apply(Reader(body), ingest, contents, ctx)
+            }
+            RecordKind::DeadLetter => self.dead_letters.apply(Reader(body), ingest, contents, ctx),
+            RecordKind::Command => match Loss::read(Reader(body)) {
+                Some(loss) => self.apply_loss(&loss, out),
+                None => {
+                    // The text follows the process ID and the request ID.
+                    consumer_commands::pin_reads(body.get(16..).unwrap_or_default(), contents)?;
+                    self.apply_command(Reader(body), out);
+                }
+            },
+        }
+        self.has_diverged |= !self.contents.store_mut().unpin();
+        Ok(())
+    }
+
+    /// Expires messages, message IDs and idle batches. If that stops at an unreadable message, `finish_expiry` goes on.
     pub(super) fn expire(&mut self, out: &mut Effects) {
-        let ctx = &mut self.env.context(out);
-        self.publisher.expire(ctx);
-        self.ingest.expire_ids(ctx);
-        self.contents.expire(ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx));
+        self.must_expire = true;
+        let _retried = self.finish_expiry(out);
+    }
+
+    #[inline]
+    fn finish_expiry(&mut self, out: &mut Effects) -> Result<(), Unreadable> {
+        if self.must_expire {
+            let ctx = &mut self.env.context(out);
+            self.publisher.expire(ctx);
+            self.ingest.expire_ids(ctx);
+            self.contents.expire(ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx))?;
+            self.must_expire = false;
+        }
+        Ok(())
     }
 
     /// Sends an error response for each publish and command in an entry that Raft rejected.
+    ///
+    /// Deliveries and acks have happened, so their records are proposed again. The caller puts them ahead of all later
+    /// ones: a log that had the later deliveries without these would pass over their messages after a restart.
     pub fn reject_entry(&mut self, data: &[u8], error: &ApiError, out: &mut Effects) {
         for (kind, body) in entry::decode(data).into_iter().flat_map(|(_, records)| records) {
             match kind {
                 RecordKind::Publishes => {
                     InboundMessages::new(body).for_each(|message| self.reject_publish(&message, error, out))
                 }
-                RecordKind::DeadLetter => self.reject_dead_letters(body, error, out),
+                RecordKind::DeadLetter if has_dead_letters(body) => self.reject_dead_letters(body, error, out),
                 RecordKind::Command => {
                     let mut rest = Reader(body);
                     if let Some(request_id) =
@@ -85,12 +177,14 @@ impl<B: BlockStorage> Stream<B> {
                     }
                 }
                 RecordKind::Sourced => self.sourcing.reject_record(Reader(body), error, out),
-                RecordKind::Time
-                | RecordKind::Deliveries
-                | RecordKind::Ack
-                | RecordKind::Publisher
-                | RecordKind::ConsumerProgress => {}
+                RecordKind::Deliveries | RecordKind::Ack | RecordKind::ConsumerProgress | RecordKind::DeadLetter => {
+                    push_record(&mut out.propose, kind, |record| record.extend_from_slice(body))
+                }
+                RecordKind::Time | RecordKind::Publisher => {}
             }
+        }
+        if out.propose.len() > REFUSED_BYTES_MAX {
+            self.leader.set_record_backlog(true);
         }
     }
 

@@ -85,6 +85,10 @@ impl<B: BlockStorage> Stream<B> {
             log: LogProgress::default(),
             traces: Default::default(),
             leader: LeaderSchedule::default(),
+            backlog: Default::default(),
+            must_expire: false,
+            has_diverged: false,
+            unreported_losses: Default::default(),
         };
         match opened.extra {
             Some(extra) => {
@@ -98,11 +102,7 @@ impl<B: BlockStorage> Stream<B> {
             }
         }
         stream.configure_parts();
-        let mut warnings = opened.warnings;
-        if !stream.contents.store().lost().is_empty() {
-            warnings.push(format!("{} messages cannot be read", stream.contents.store().lost().len()));
-        }
-        let report = OpenReport { applied: stream.applied(), warnings };
+        let report = OpenReport { applied: stream.applied(), warnings: opened.warnings };
         Ok((stream, report))
     }
 
@@ -137,9 +137,15 @@ impl<B: BlockStorage> Stream<B> {
         Some(written.map(|()| self.log.record_checkpoint()))
     }
 
+    /// A stalled stream may be in the middle of an entry.
+    fn check_not_stalled(&self) -> Result<(), StorageError> {
+        self.stall().map_or(Ok(()), |cause| Err(StorageError::Unavailable(cause.to_string())))
+    }
+
     /// Returns the part of a checkpoint that is not the store's.
     fn begin_checkpoint(&mut self) -> Result<Vec<u8>, StorageError> {
         self.finish_checkpoint(true).transpose()?;
+        self.check_not_stalled()?;
         self.log.begin_checkpoint();
         self.contents.store_mut().set_compression(self.env.config().compression == "s2");
         self.contents.store_mut().drop_caches();
@@ -203,6 +209,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Starts a snapshot of the state at [`Stream::applied`] for another replica.
     pub fn export(&mut self) -> Result<Export, StorageError> {
+        self.check_not_stalled()?;
         let mut extra = Vec::new();
         self.save(&mut extra);
         self.contents.store_mut().export(&extra)

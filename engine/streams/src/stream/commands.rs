@@ -155,6 +155,7 @@ impl<B: BlockStorage> Stream<B> {
 
     pub(super) fn apply_command(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
         let (Some(process_id), Some(request_id)) = (rest.u64(), rest.u64()) else { return };
+        // The caller has stopped the group at an entry that `check_command` refuses.
         let Ok(command) = serde_json::from_slice(rest.0) else { return };
         let is_awaited = process_id == self.env.setup().process_id;
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
@@ -206,6 +207,13 @@ impl<B: BlockStorage> Stream<B> {
     pub fn restore_messages(&self, entries: &[u8], out: &mut Effects) -> usize {
         propose_entries(entries, out)
     }
+}
+
+/// Returns why this release cannot apply the command in a record.
+pub(super) fn check_command(record: &[u8]) -> Result<(), String> {
+    let mut rest = Reader(record);
+    rest.u64().and(rest.u64()).ok_or("its command is truncated")?;
+    serde_json::from_slice::<Command>(rest.0).map(drop).map_err(|error| format!("its command does not parse: {error}"))
 }
 
 fn propose_command(text: &str, process_id: u64, request_id: u64, out: &mut Effects) {

@@ -5,12 +5,39 @@ use serde_json::{json, Value};
 
 use super::Stream;
 use crate::api::{ApiError, Effects, StreamContext};
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, ConsumerState};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, ConsumerState, DeliverPolicy};
 use crate::encoding::times::{format_time, parse_time};
 use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Unreadable};
+
+/// The commands that read stored messages, to find where a consumer starts.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ReadingCommand {
+    CreateConsumer(Box<CreateConsumer>),
+    Reset(Reset),
+}
+
+/// Pins the messages that the command in `text` reads.
+pub(super) fn pin_reads(text: &[u8], contents: &mut Contents<impl BlockStorage>) -> Result<(), Unreadable> {
+    let start_ns = |config: &ConsumerConfig| {
+        let is_by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
+        is_by_time.then(|| parse_time(&config.opt_start_time).unwrap_or(i64::MIN))
+    };
+    let consumers = contents.consumers_mut();
+    let time_ns = match serde_json::from_slice(text) {
+        Ok(ReadingCommand::CreateConsumer(create)) if consumers.by_name(create.name.as_bytes()).is_none() => {
+            start_ns(&create.config)
+        }
+        Ok(ReadingCommand::Reset(reset)) if reset.seq > 0 => {
+            consumers.by_name(reset.name.as_bytes()).and_then(|consumer| start_ns(&consumer.config))
+        }
+        _ => None,
+    };
+    time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns))
+}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -143,7 +170,7 @@ impl Reset {
                 ByStartTime => {
                     let start = parse_time(&consumer.config.opt_start_time).unwrap_or(i64::MIN);
                     let end = (ctx.format >= Format::V2).then_some(contents.store().totals().last_seq + 1);
-                    if contents.store_mut().seq_at(start).or(end).is_some_and(|first| self.seq < first) {
+                    if contents.store_mut().pinned_seq_at(start).or(end).is_some_and(|first| self.seq < first) {
                         return reject("below start time");
                     }
                 }

@@ -6,12 +6,10 @@
 use natsfleet_core::collections::hash::siphash;
 
 use crate::retention::Contents;
-use crate::store::{BlockStorage, Message};
+use crate::store::BlockStorage;
 
 /// Bytes of messages in one digest.
-const RANGE_BYTES: usize = 1 << 20;
-/// Added to each message's size, which bounds the number of messages in a range.
-const MESSAGE_OVERHEAD: usize = 128;
+pub(super) const RANGE_BYTES: usize = 1 << 20;
 
 /// A replica's hash at one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +18,8 @@ pub struct Digest {
     pub entry: u64,
     /// Equal on all intact replicas.
     pub hash: u64,
+    /// Every message in the range was readable. Otherwise the hash means nothing.
+    pub is_complete: bool,
     /// The sequence at which the range began.
     pub from: u64,
     /// The sequence at which the next range begins.
@@ -28,24 +28,16 @@ pub struct Digest {
     pub is_last: bool,
 }
 
-/// Returns `None` if a message cannot be read.
-pub(super) fn hash_content(contents: &mut Contents<impl BlockStorage>, entry: u64, from: u64) -> Option<Digest> {
+pub(super) fn hash_content(contents: &mut Contents<impl BlockStorage>, entry: u64, from: u64) -> Digest {
     let totals = contents.store().totals();
     let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
     contents.consumers().write_digest(&mut state);
-    let (mut hash, mut bytes, mut next) = (siphash((0, 0), &state), 0, contents.store().next_from(from));
-    while let Some(seq) = next.filter(|_| bytes < RANGE_BYTES) {
-        let Message { time_ns, subject, headers, payload, .. } = contents.store_mut().message(seq)?;
-        hash = siphash((hash, seq), subject);
-        hash = siphash((hash, time_ns as u64), headers);
-        hash = siphash((hash, 0), payload);
-        bytes += MESSAGE_OVERHEAD + subject.len() + headers.len() + payload.len();
-        next = contents.store().next_from(seq + 1);
-    }
-    contents.store_mut().drop_caches();
-    if let Some(seq) = next {
-        // The next request then does not wait for the disk.
-        contents.store_mut().load_from(seq, RANGE_BYTES as u32);
-    }
-    Some(Digest { entry, hash, from, next: next.unwrap_or(totals.last_seq + 1), is_last: next.is_none() })
+    let mut hash = siphash((0, 0), &state);
+    let scanned = contents.store_mut().scan(from, RANGE_BYTES, |message| {
+        hash = siphash((hash, message.seq), message.subject);
+        hash = siphash((hash, message.time_ns as u64), message.headers);
+        hash = siphash((hash, 0), message.payload);
+    });
+    let (is_complete, next) = (scanned.is_complete, scanned.next);
+    Digest { entry, hash, is_complete, from, next: next.unwrap_or(totals.last_seq + 1), is_last: next.is_none() }
 }

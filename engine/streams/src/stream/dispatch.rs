@@ -30,7 +30,7 @@ pub enum InboundKind {
     Sourced = 8,
     /// The inbox of a pull request has no interest: the inbox as subject, the consumer's `watch` (u64) as payload.
     InboxGone = 9,
-    /// A route cannot keep up with the deliveries (payload 1), or has caught up (0).
+    /// The deliveries are about to overflow a route (payload 1), or no longer are (0).
     Pause = 10,
     /// Dead letters from another stream, or its receipt for them.
     DeadLetter = 14,
@@ -80,6 +80,11 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
+    /// Suspends delivery while the leader has not heard from a quorum. Another leader may have accepted acks meanwhile.
+    pub fn set_isolated(&mut self, isolated: bool) {
+        self.leader.set_isolated(isolated);
+    }
+
     /// Ends all pull requests on shutdown or stream removal, with a status such as `409 Server Shutdown`.
     pub fn cancel_pull_requests(&mut self, status: &str, out: &mut Effects) {
         self.contents.consumers_mut().cancel_requests(status, self.env.setup().account, out);
@@ -96,6 +101,8 @@ impl<B: BlockStorage> Stream<B> {
             InboundKind::Pause => self.leader.set_paused(message.payload == [1]),
             _ if !is_leader => {}
             InboundKind::DeadLetter => self.dead_letters.receive(message.payload, ctx.out),
+            // The client gets no confirmation, and the message is redelivered.
+            InboundKind::Ack if self.leader.has_record_backlog() => {}
             InboundKind::Ack => consumers.handle_ack(&message, &mut consumer_ctx),
             InboundKind::Pull => consumers.handle_pull(&message, &mut consumer_ctx),
             InboundKind::FlowControl => consumers.handle_flow_control(&message, &mut consumer_ctx),
@@ -129,15 +136,15 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Runs the timers that are due. Call [`Stream::deliver`] afterwards.
     pub fn tick(&mut self, now_ns: i64, out: &mut Effects) {
-        if !self.env.is_leader() {
-            return;
-        }
         if self.contents.store().write_error().is_some()
             && self.leader.begin_retry(now_ns)
             && self.contents.store_mut().retry_writes()
         {
             // Obsolete files are deleted after two checkpoints. A failure is retried later.
             let _result = self.checkpoint().and_then(|_| self.checkpoint());
+        }
+        if !self.env.is_leader() {
+            return;
         }
         if self.expiry_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
             self.leader.propose_time(now_ns, out);
@@ -150,16 +157,21 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns the deadline for the next `tick` and `deliver`. It is in the past if more can be delivered now.
     pub fn next_due_ns(&mut self) -> Option<i64> {
+        let retry = self.contents.store().write_error().map(|_| self.leader.retry_due_ns());
         if !self.env.is_leader() {
-            return None;
+            return retry;
         }
         if self.contents.consumers().is_busy() && self.leader.may_deliver() {
             return Some(i64::MIN);
         }
         let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
-        let retry = self.contents.store().write_error().map_or(i64::MAX, |_| self.leader.retry_due_ns());
-        let retry = retry.min(self.dead_letters.outbox().due_ns());
+        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns());
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
+    }
+
+    /// Returns the first rule that a consumer's state breaks.
+    pub fn check_consumer_invariants(&self) -> Result<(), String> {
+        self.contents.consumers().check_invariants(self.contents.store(), self.env.is_leader())
     }
 
     /// Returns when the next expiry needs a time record.

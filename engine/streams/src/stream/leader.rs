@@ -17,8 +17,12 @@ const FIRING_RETRY_NS: i64 = 1_000_000_000;
 pub(super) struct LeaderSchedule {
     /// Delivery is suspended for a leadership transfer.
     transferring: bool,
-    /// The router has paused its deliveries until a route catches up.
+    /// The router has paused its deliveries because they were about to overflow a route.
     paused: bool,
+    /// The leader has not heard from a quorum, so another one may be serving the consumers.
+    isolated: bool,
+    /// So many consumer records wait for a log that refuses entries that no more may be made.
+    has_record_backlog: bool,
     /// When a time record was last proposed.
     time_proposed_ns: i64,
     /// When failed block writes were last retried.
@@ -41,9 +45,22 @@ impl LeaderSchedule {
         self.paused = paused;
     }
 
+    pub(super) fn set_isolated(&mut self, isolated: bool) {
+        self.isolated = isolated;
+    }
+
+    pub(super) fn set_record_backlog(&mut self, has_record_backlog: bool) {
+        self.has_record_backlog = has_record_backlog;
+    }
+
+    #[inline]
+    pub(super) fn has_record_backlog(&self) -> bool {
+        self.has_record_backlog
+    }
+
     #[inline]
     pub(super) fn may_deliver(&self) -> bool {
-        !self.transferring && !self.paused
+        !self.transferring && !self.paused && !self.isolated && !self.has_record_backlog
     }
 
     pub(super) fn retry_due_ns(&self) -> i64 {

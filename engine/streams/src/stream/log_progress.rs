@@ -30,13 +30,13 @@ impl LogProgress {
         self.digest
     }
 
-    pub(super) fn begin_entry(&mut self, index: u64) {
+    pub(super) fn set_applied(&mut self, index: u64) {
         self.applied = index;
     }
 
-    /// Hashes the consumers and the messages starting at `from`, at the current entry.
-    pub(super) fn compute_digest(&mut self, from: u64, contents: &mut Contents<impl BlockStorage>) {
-        self.digest = hash_content(contents, self.applied, from);
+    /// Hashes the consumers and the messages starting at `from`, at entry `index`.
+    pub(super) fn compute_digest(&mut self, index: u64, from: u64, contents: &mut Contents<impl BlockStorage>) {
+        self.digest = Some(hash_content(contents, index, from));
     }
 
     /// Adds the totals after the current entry to the running hash.

@@ -9,11 +9,15 @@
 //! - Put the records of [`Stream::prepare_publishes`] before the publishes, and propose [`Stream::due_schedules`].
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
+//! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled stream start to lead.
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
-//!   The leader's [`Stream::tick`] retries the write.
+//!   [`Stream::tick`] retries the write.
+//! - Pass an entry that Raft refuses to [`Stream::reject_entry`], and drop unproposed records on losing leadership.
+//! - Stop the group at an entry that [`Stream::check_entry`] refuses.
 
 mod api_reads;
 mod apply;
+mod backlog;
 mod checkpoint;
 mod commands;
 mod consumer_commands;
@@ -24,6 +28,7 @@ mod info_template;
 mod initial_config;
 mod leader;
 mod log_progress;
+mod loss;
 mod publishing;
 mod queries;
 mod summary;
@@ -50,7 +55,7 @@ use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
-use crate::store::{BlockStorage, StorageError};
+use crate::store::{BlockStorage, SeqSet, StorageError, Store};
 use environment::Environment;
 use leader::LeaderSchedule;
 use log_progress::LogProgress;
@@ -67,6 +72,11 @@ pub struct Stream<B: BlockStorage> {
     log: LogProgress,
     traces: tracing::PendingTraces,
     leader: LeaderSchedule,
+    backlog: backlog::Backlog,
+    /// Expiry stopped at an unreadable message, and must end before the next record is applied.
+    must_expire: bool,
+    has_diverged: bool,
+    unreported_losses: SeqSet,
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -92,6 +102,11 @@ impl<B: BlockStorage> Stream<B> {
 
     /// The result of the last request; None if there was none, or a message could not be read.
     pub fn digest(&self) -> Option<Digest> {
+        self.last_scan().filter(|digest| digest.is_complete)
+    }
+
+    /// Like `digest`, but also if it is not complete.
+    pub fn last_scan(&self) -> Option<Digest> {
         self.log.digest()
     }
 
@@ -106,9 +121,39 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().garbage_bytes()
     }
 
-    /// Returns whether corrupt messages were found.
+    /// Returns whether a [`crate::repair::Repair`] has something to do or to report.
+    #[inline]
+    pub fn needs_repair(&self) -> bool {
+        self.store().needs_repair()
+            || self.backlog_bytes() > 0
+            || self.has_diverged
+            || !self.unreported_losses.is_empty()
+    }
+
+    /// Returns whether the replica has damage that is not repaired yet. A read error is not damage.
     pub fn is_corrupt(&self) -> bool {
-        !self.contents.store().lost().is_empty()
+        self.store().is_damaged() || self.has_diverged
+    }
+
+    /// Returns whether an entry was applied without a message that it needed.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
+    /// Returns the store, for its totals and its damage.
+    pub fn store(&self) -> &Store<B> {
+        self.contents.store()
+    }
+
+    /// For reads and repairs. Do not append or remove.
+    pub(crate) fn store_mut(&mut self) -> &mut Store<B> {
+        self.contents.store_mut()
+    }
+
+    /// Verifies a range of the messages from `from` on, and returns where the next one starts if there is any. What
+    /// it finds shows in [`Stream::needs_repair`].
+    pub fn verify(&mut self, from: u64) -> Option<u64> {
+        self.store_mut().scan(from, digest::RANGE_BYTES, |_| {}).next
     }
 
     /// Returns the storage error for which publishes must currently be rejected, if any.

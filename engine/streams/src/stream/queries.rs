@@ -8,8 +8,8 @@ use crate::api::{ApiError, Effects};
 use crate::backup::push_entries;
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
-use crate::query::{direct_get, get_message, stream_info, with_read_check, Freshness, GetRequest, InfoRequest};
-use crate::store::BlockStorage;
+use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest, InfoRequest};
+use crate::store::{BlockStorage, Unreadable};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
@@ -31,7 +31,7 @@ enum Query {
     #[serde(rename = "copies")]
     Sources {
         #[serde(default)]
-        name: String,
+        like: Option<Value>,
     },
 }
 
@@ -57,7 +57,7 @@ impl<B: BlockStorage> Stream<B> {
     /// | `definitions` | `{after, limit}`: a page by name | `{"consumers": [{name, created, config, watch}]}` |
     /// | `states` | `{}` | `{"consumers": [{name, config, state}]}`, for a backup |
     /// | `names` | `{}` | `{"consumers": [names]}` |
-    /// | `copies` | `{name}` | `{"copies": [{key, config, seq, identity, lag, active, error}]}`, for each origin |
+    /// | `copies` | `{like}`, or `{}` | `{"copies": [{key, config, seq, identity, lag, active, error}]}`, for each origin |
     ///
     /// Consumer info has three extra fields: `watch` (see [`super::InboundKind::Interest`]), `held_back` (why available
     /// messages are not being delivered) and `stuck_since` (delivery is not blocked but has stalled, which is a fault).
@@ -69,9 +69,10 @@ impl<B: BlockStorage> Stream<B> {
         let response = match query {
             Query::Info(info) => self.info(&info),
             Query::Message(request) => {
-                with_read_check(self.contents.store_mut(), |store| get_message(store, &request))??
+                self.stall().map_or(Ok(()), Err)?;
+                get_message(self.contents.store_mut(), &request)?
             }
-            Query::Sources { name } => self.sourcing.info(&name, now_ns),
+            Query::Sources { like } => self.sourcing.info(like.as_ref(), now_ns),
             Query::States(_) => {
                 let all = self.contents.consumers_mut().iter_mut();
                 let states = all.map(
@@ -103,20 +104,15 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer.
     ///
-    /// A follower that finds corrupt messages sends nothing and returns `None`, because other replicas have them.
+    /// Sends nothing if the answer needs an unreadable message. The caller may try again or must refuse the request.
     pub fn direct_get(
         &mut self,
         request: &InboundMessage<'_>,
         freshness: Freshness,
         out: &mut Effects,
-    ) -> Option<Freshness> {
-        let start = out.outgoing.len();
-        let freshness = direct_get(request, freshness, self.contents.store_mut(), &mut self.env.context(out));
-        if !self.env.is_leader() && self.is_corrupt() {
-            out.outgoing.truncate(start);
-            return None;
-        }
-        Some(freshness)
+    ) -> Result<Freshness, Unreadable> {
+        self.stall().map_or(Ok(()), Err)?;
+        direct_get(request, freshness, self.contents.store_mut(), &mut self.env.context(out))
     }
 
     /// Returns whether a replica without a leader may answer direct gets.
@@ -130,9 +126,10 @@ impl<B: BlockStorage> Stream<B> {
         json!({"state": {"messages": totals.messages, "bytes": totals.bytes, "consumer_count": consumers}})
     }
 
-    /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done.
-    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, ApiError> {
-        with_read_check(self.contents.store_mut(), |store| push_entries(store, from, to, bytes, out))
+    /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
+    /// an error, `out` holds the messages before the unreadable one.
+    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
+        push_entries(self.contents.store_mut(), from, to, bytes, out)
     }
 
     pub(super) fn info(&mut self, request: &InfoRequest) -> Value {

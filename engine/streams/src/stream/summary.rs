@@ -1,9 +1,8 @@
 //! The figures that lists and totals need from each of many streams.
 
-use serde_json::json;
-
 use super::Stream;
 use crate::encoding::json::Fields;
+use crate::query::lost_info;
 use crate::store::BlockStorage;
 
 impl<B: BlockStorage> Stream<B> {
@@ -12,7 +11,7 @@ impl<B: BlockStorage> Stream<B> {
         let (consumers, was_purged) = (self.contents.consumers().visible_count(), self.contents.was_purged());
         let store = self.contents.store_mut();
         let totals = store.totals();
-        let first_time_ns = store.time_of(totals.first_seq).unwrap_or(i64::MIN);
+        let first_time_ns = store.first_time_ns();
         let mut fields = Fields(out);
         fields.number(r#"{"messages":"#, totals.messages).number(r#","bytes":"#, totals.bytes);
         fields.number(r#","first_seq":"#, if totals.last_seq == 0 && !was_purged { 0 } else { totals.first_seq });
@@ -25,8 +24,8 @@ impl<B: BlockStorage> Stream<B> {
                 fields.number(r#","num_deleted":"#, missing);
             }
         }
-        if !store.lost().is_empty() {
-            fields.raw(r#","lost":"#).raw(&json!({"msgs": store.lost(), "bytes": 0}).to_string());
+        if let Some(lost) = lost_info(store.lost()) {
+            fields.raw(r#","lost":"#).raw(&lost.to_string());
         }
         fields.number(r#","consumer_count":"#, consumers).raw("}");
     }

@@ -21,6 +21,32 @@ impl fmt::Display for FileError {
     }
 }
 
+/// How far the WAL is known to reach. It is kept outside the segments, so that their loss can be noticed (ADR-0047).
+///
+/// A stored extent may lag behind the WAL, but is never ahead of what is durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WalExtent {
+    /// The WAL's ID.
+    pub wal_id: u64,
+    /// Earlier segments have been removed.
+    pub oldest: u64,
+    /// The newest segment with durable records.
+    pub newest: u64,
+    /// The end of those records.
+    pub end: u32,
+}
+
+/// What happened to the file of a segment while the WAL was open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SegmentChange {
+    /// The WAL wrote to it, which hides any change by another program.
+    Written,
+    /// Another program touched it. The content may be intact.
+    Touched,
+    /// It was deleted, replaced or truncated.
+    Lost,
+}
+
 /// Storage for WAL segments: preallocated files whose numbers increase and are never reused.
 ///
 /// Unwritten parts of a segment may hold zeros or data from a removed segment. The WAL recognizes stale records, so
@@ -87,6 +113,19 @@ pub trait WalFiles {
 
     /// Moves an unreadable segment aside for the operator to inspect.
     fn quarantine(&mut self, segment: u64, reason: &str);
+
+    /// Returns the extent that was last recorded, if it is known.
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        None
+    }
+
+    /// Records the extent after each sync. It must survive the process, but need not survive a power failure.
+    fn record_extent(&mut self, _extent: WalExtent) {}
+
+    /// Returns the segments whose files changed since the last call.
+    fn take_changes(&mut self) -> Vec<(u64, SegmentChange)> {
+        Vec::new()
+    }
 
     /// Lists the existing segments, in any order.
     fn list(&mut self) -> Result<Vec<u64>, FileError>;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use super::files::{FileError, WalFiles};
+use super::files::{FileError, SegmentChange, WalExtent, WalFiles};
 
 /// Clones share the same files.
 #[derive(Debug, Clone, Default)]
@@ -13,6 +13,9 @@ pub(crate) struct MemoryFiles {
     /// Makes all writes fail with `FileError::Full`.
     pub full: Arc<Mutex<bool>>,
     pub syncs: Arc<Mutex<usize>>,
+    /// The recorded extent, if one is kept.
+    pub extent: Option<Arc<Mutex<Option<WalExtent>>>>,
+    pub changes: Arc<Mutex<Vec<(u64, SegmentChange)>>>,
     /// Writes run in the background, and none completes.
     pub is_stalled: bool,
     /// Writes run in the background, and complete when polled.
@@ -87,6 +90,18 @@ impl WalFiles for MemoryFiles {
 
     fn quarantine(&mut self, segment: u64, _reason: &str) {
         self.remove(segment);
+    }
+
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        *self.extent.as_ref()?.lock().unwrap()
+    }
+
+    fn record_extent(&mut self, extent: WalExtent) {
+        self.extent.iter().for_each(|recorded| *recorded.lock().unwrap() = Some(extent));
+    }
+
+    fn take_changes(&mut self) -> Vec<(u64, SegmentChange)> {
+        std::mem::take(&mut self.changes.lock().unwrap())
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileError> {

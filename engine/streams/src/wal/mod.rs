@@ -9,13 +9,14 @@ pub(crate) mod memory;
 mod pending;
 mod record;
 mod recovery;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub use files::{FileError, WalFiles};
+pub use files::{FileError, SegmentChange, WalExtent, WalFiles};
 pub use record::{encode_record, read_u32, read_u64, Record};
-pub use recovery::RecoveryEvent;
+pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
 pub use segment::PREAMBLE_BYTES;
 pub use writer::{LogPosition, Wal};

@@ -1,9 +1,11 @@
 //! WAL recovery: replays records at startup and distinguishes torn writes from corruption.
 //!
-//! An unreadable record is corrupt if there is evidence that it was once durable: a later segment, a sync marker, or a
-//! record from a later sync batch. Otherwise it is a torn write.
+//! An unreadable record is corrupt if there is evidence that it was once durable: a later segment, a sync marker, the
+//! recorded extent, or a record from a later sync batch. Otherwise it is a torn write.
 
-use super::files::{FileError, WalFiles};
+use std::collections::BTreeSet;
+
+use super::files::{FileError, WalExtent, WalFiles};
 use super::record::{read_u32, ChecksumSeed, Record, HEADER_BYTES, KIND_END};
 use super::segment::{read_sync_marker, SegmentHeader, PREAMBLE_BYTES};
 use super::writer::{LogPosition, RecoveredTail, Wal};
@@ -14,6 +16,9 @@ const SEARCH_BYTES: usize = 24 << 20;
 const SEGMENT_SKIP_SHIFT: u32 = 44;
 /// Read size during recovery.
 const READ_BYTES: usize = 1 << 20;
+
+/// The end of a corrupt range that stands for a missing segment.
+pub const WHOLE_SEGMENT: u32 = u32::MAX;
 
 /// A finding of WAL recovery, reported in write order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +31,13 @@ pub enum RecoveryEvent<'a> {
         segment: u64,
         /// Start offset.
         from: u32,
-        /// End offset, exclusive.
+        /// End offset, exclusive, or `WHOLE_SEGMENT`.
         to: u32,
+    },
+    /// The WAL starts after this segment. That is damage only if an entry in it is still needed.
+    StartsAfter {
+        /// Segment number.
+        segment: u64,
     },
     /// A segment was moved to quarantine.
     Quarantined {
@@ -87,11 +97,13 @@ impl<F: WalFiles> Wal<F> {
     ) -> Result<Self, FileError> {
         let mut numbers = files.list()?;
         numbers.sort_unstable();
+        let recorded = files.recorded_extent();
         // An abandoned segment's number is forgotten, but its data may survive in a recycled file. Skip a random
         // distance so that this run does not reuse the number.
-        let highest = numbers.last().copied().unwrap_or(0) + (random >> SEGMENT_SKIP_SHIFT);
+        let highest = numbers.last().copied().max(recorded.map(|extent| extent.newest));
+        let highest = highest.unwrap_or(0) + (random >> SEGMENT_SKIP_SHIFT);
         let mut found = Vec::new();
-        for number in numbers {
+        for &number in &numbers {
             let mut preamble = vec![0; PREAMBLE_BYTES];
             let read = files.read(number, 0, &mut preamble)?;
             preamble.truncate(read);
@@ -99,7 +111,10 @@ impl<F: WalFiles> Wal<F> {
                 .map_err(|reason| FileError::Other(format!("WAL segment {number} {reason}")))?;
             found.push((number, SegmentHeader::decode(&preamble, number), preamble));
         }
-        let Some(id) = found.iter().rev().find_map(|(_, header, _)| header.as_ref().map(|header| header.wal_id)) else {
+        let id = found.iter().rev().find_map(|(_, header, _)| header.as_ref().map(|header| header.wal_id));
+        // The records of a segment whose header is damaged can still be read.
+        let recorded_id = recorded.filter(|extent| numbers.contains(&extent.newest)).map(|extent| extent.wal_id);
+        let Some(id) = id.or(recorded_id) else {
             for (number, _, preamble) in found {
                 if preamble.iter().all(|&byte| byte == 0) && files.unreadable_bytes(number)? == 0 {
                     files.remove(number);
@@ -108,6 +123,7 @@ impl<F: WalFiles> Wal<F> {
                     on_event(RecoveryEvent::Quarantined { segment: number });
                 }
             }
+            recorded.into_iter().for_each(|extent| on_event(missing(extent.newest)));
             return Ok(Self::resume(
                 files,
                 random,
@@ -116,7 +132,10 @@ impl<F: WalFiles> Wal<F> {
                 RecoveredTail { highest_segment: highest, ..RecoveredTail::default() },
             ));
         };
-        let mut segments = Vec::new();
+        let extent = recorded.filter(|extent| extent.wal_id == id);
+        // The recorded segment, until it or a later one is found. An earlier release writes those without a record.
+        let mut awaited = recorded.map(|extent| extent.newest);
+        let mut segments: Vec<(u64, u32)> = Vec::new();
         let mut end = RecoveredTail { highest_segment: highest, ..RecoveredTail::default() };
         for at in 0..found.len() {
             let (number, header, preamble) = &found[at];
@@ -125,10 +144,22 @@ impl<F: WalFiles> Wal<F> {
                 on_event(RecoveryEvent::Quarantined { segment: *number });
                 continue;
             }
+            let previous = header.map_or(0, |header| header.prev_segment);
+            match (segments.last(), extent) {
+                (Some(&(last, _)), Some(extent)) => {
+                    let skipped = missing_between(last, *number, previous, extent, &numbers);
+                    awaited = awaited.filter(|segment| !skipped.contains(segment));
+                    skipped.into_iter().for_each(|segment| on_event(missing(segment)));
+                }
+                (None, _) if previous != 0 => on_event(RecoveryEvent::StartsAfter { segment: previous }),
+                _ => {}
+            }
             let next = found[at + 1..]
                 .iter()
                 .find_map(|(_, header, _)| header.filter(|header| header.prev_segment == *number));
             let (marked, finished) = read_sync_marker(ChecksumSeed::new(id, *number), preamble);
+            let recorded_end = extent.filter(|extent| extent.newest == *number).map_or(0, |extent| extent.end);
+            let (marked, finished) = (marked.max(recorded_end), finished && marked >= recorded_end);
             // A segment that cannot be decrypted may have held durable records anywhere.
             let marked = marked.max(u32::try_from(files.unreadable_bytes(*number)?).unwrap_or(u32::MAX));
             let bounds = SegmentBounds { end: next.map(|header| header.prev_end), marked, finished };
@@ -142,15 +173,30 @@ impl<F: WalFiles> Wal<F> {
             if header.is_none() {
                 on_event(RecoveryEvent::Corrupt { segment: *number, from: 0, to: PREAMBLE_BYTES as u32 });
             }
-            segments.push(*number);
+            if extent.is_some_and(|extent| *number == extent.newest || *number > extent.newest && records > 0) {
+                awaited = None;
+            }
+            segments.push((*number, read_end));
             (end.end, end.chain) = (read_end, chain);
         }
-        if let Some(last) = segments.last() {
+        awaited.into_iter().for_each(|segment| on_event(missing(segment)));
+        if let Some((last, _)) = segments.last() {
             // A killed process may have left unsynced writes in the page cache. Sync them before peers rely on them.
             files.sync(*last)?;
         }
         Ok(Self::resume(files, id, segment_bytes, &segments, end))
     }
+}
+
+fn missing(segment: u64) -> RecoveryEvent<'static> {
+    RecoveryEvent::Corrupt { segment, from: 0, to: WHOLE_SEGMENT }
+}
+
+/// Returns the segments that must lie between two neighbours among the `existing` ones. `previous` is the one that
+/// the header of `next` names.
+fn missing_between(last: u64, next: u64, previous: u64, extent: WalExtent, existing: &[u64]) -> BTreeSet<u64> {
+    let is_required = |segment: &u64| (last + 1).max(extent.oldest) <= *segment && *segment < next;
+    [previous, extent.newest].into_iter().filter(is_required).filter(|segment| !existing.contains(segment)).collect()
 }
 
 /// Replays one segment. Returns the end offset, the last checksum of the chain and the record count.

@@ -20,7 +20,7 @@ fn open(files: &MemoryFiles) -> (Wal<MemoryFiles>, Recovered) {
         RecoveryEvent::Record(record, _) => recovered.indexes.push(record.index),
         RecoveryEvent::Corrupt { segment, from, to } => recovered.corrupt.push((segment, from, to)),
         RecoveryEvent::TornWrite { segment, from } => recovered.torn.push((segment, from)),
-        RecoveryEvent::Quarantined { .. } => {}
+        RecoveryEvent::Quarantined { .. } | RecoveryEvent::StartsAfter { .. } => {}
     });
     (wal.unwrap(), recovered)
 }
@@ -148,4 +148,113 @@ fn fsync_waits_for_sync_interval() {
     wal.append(&Record { group: 1, serial: 0, kind: 1, index: 12, term: 0, body: &[] });
     wal.sync(2000, false, |_| {}).unwrap();
     assert_eq!(files.syncs(), before + 1);
+}
+
+/// Returns the files of a WAL that records its extent, with records in the segments 1 to 3.
+fn tracked_wal() -> (MemoryFiles, Wal<MemoryFiles>) {
+    let files = MemoryFiles { extent: Some(Default::default()), ..MemoryFiles::default() };
+    let wal = wal_with_records(&files, 120);
+    assert_eq!(wal.segment_count(), 3);
+    (files, wal)
+}
+
+fn delete(files: &MemoryFiles, segment: u64) {
+    files.files.lock().unwrap().remove(&segment).unwrap();
+}
+
+#[test]
+fn missing_segments_are_reported() {
+    for (deleted, reported) in [(&[3][..], 3), (&[2], 2), (&[2, 3], 3), (&[1, 2, 3], 3)] {
+        let files = tracked_wal().0;
+        deleted.iter().for_each(|segment| delete(&files, *segment));
+        assert_eq!(open(&files).1.corrupt, [(reported, 0, WHOLE_SEGMENT)], "{deleted:?}");
+    }
+}
+
+#[test]
+fn newest_segment_cut_at_any_acknowledged_byte_is_reported() {
+    let (files, mut wal) = tracked_wal();
+    let end = write(&mut wal, 121, 121).unwrap().offset as usize + 1000;
+    for length in (0..end).step_by(499).chain([end - 1000, end - 1]) {
+        let files = MemoryFiles { extent: files.extent.clone(), ..MemoryFiles::default() };
+        *files.files.lock().unwrap() = wal.files().files.lock().unwrap().clone();
+        files.modify(3, |content| content.truncate(length));
+        assert_eq!(open(&files).1.corrupt.first().map(|(segment, _, to)| (*segment, *to as usize)), Some((3, end)));
+    }
+}
+
+#[test]
+fn older_copy_of_the_newest_segment_is_reported() {
+    let (files, mut wal) = tracked_wal();
+    let old = files.files.lock().unwrap()[&3].clone();
+    let offset = write(&mut wal, 121, 121).unwrap().offset;
+    files.modify(3, |content| *content = old);
+    assert_eq!(open(&files).1.corrupt, [(3, offset, offset + 1000)]);
+}
+
+#[test]
+fn loss_is_reported_until_a_later_segment_has_records() {
+    let files = tracked_wal().0;
+    delete(&files, 3);
+    // This writes only the header of a new segment.
+    open(&files).0.sync(1, true, |_| {}).unwrap();
+    let (mut wal, recovered) = open(&files);
+    assert_eq!(recovered.corrupt, [(3, 0, WHOLE_SEGMENT)]);
+    assert!(write(&mut wal, 121, 2).unwrap().segment > 3);
+    assert_eq!(open(&files).1.corrupt, []);
+}
+
+#[test]
+fn release_that_records_no_extent_causes_no_alarm() {
+    for removed_to in 0..5 {
+        let files = tracked_wal().0;
+        let mut earlier = wal_with_records(&MemoryFiles { extent: None, ..files.clone() }, 60);
+        earlier.remove_to(removed_to);
+        assert_eq!(open(&files).1.corrupt, [], "{removed_to}");
+    }
+}
+
+#[test]
+fn failed_or_unsynced_writes_are_not_recorded() {
+    let (files, mut wal) = tracked_wal();
+    let recorded = files.clone().recorded_extent();
+    wal.set_sync_interval(1000);
+    wal.append(&Record { group: 1, serial: 0, kind: 1, index: 121, term: 0, body: &[] });
+    wal.sync(121, false, |_| {}).unwrap();
+    files.set_full(true);
+    write(&mut wal, 122, 122).unwrap_err();
+    assert_eq!(files.clone().recorded_extent(), recorded);
+}
+
+#[test]
+fn records_outlive_the_header_of_the_only_segment() {
+    let files = MemoryFiles { extent: Some(Default::default()), ..MemoryFiles::default() };
+    drop(wal_with_records(&files, 3));
+    files.modify(1, |content| content[9] ^= 1);
+    let recovered = open(&files).1;
+    assert_eq!((recovered.indexes, recovered.corrupt), (vec![1, 2, 3], vec![(1, 0, PREAMBLE_BYTES as u32)]));
+}
+
+#[test]
+fn open_wal_reads_back_changed_segments() {
+    let (files, mut wal) = tracked_wal();
+    let mut damaged = |change| {
+        files.changes.lock().unwrap().extend([1, 2, 3].map(|segment| (segment, change)));
+        (0..4).flat_map(|_| wal.find_damage()).collect::<Vec<_>>()
+    };
+    assert!(damaged(SegmentChange::Touched).is_empty());
+    files.modify(2, |content| content[PREAMBLE_BYTES + 30_500] ^= 1);
+    assert_eq!(damaged(SegmentChange::Touched), [2]);
+    assert_eq!(damaged(SegmentChange::Written), [2]);
+}
+
+#[test]
+fn busy_wal_notices_an_older_copy() {
+    let (files, mut wal) = tracked_wal();
+    let old = files.files.lock().unwrap()[&3].clone();
+    write(&mut wal, 121, 121).unwrap();
+    assert!(wal.find_damage().is_empty());
+    files.modify(3, |content| *content = old);
+    write(&mut wal, 122, 122).unwrap();
+    assert_eq!(Vec::from_iter(wal.find_damage()), [3]);
 }

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::files::{FileError, WalFiles};
+use super::files::{FileError, WalExtent, WalFiles};
 use super::pending::PendingRecords;
 use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
+use super::scrub::Scrub;
 use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES};
 
 /// Maximum delay before a sync marker records how much of the segment is durable.
@@ -32,6 +33,8 @@ pub struct LogPosition {
 struct Segment {
     number: u64,
     refs: u32,
+    /// End of its durable records.
+    end: u32,
 }
 
 /// A write of records, which takes effect once the storage reports success.
@@ -91,6 +94,7 @@ pub struct Wal<F> {
     /// Why the next segment could not be preallocated.
     space_error: Option<FileError>,
     retry_ns: u64,
+    pub(super) scrub: Scrub,
 }
 
 /// The end of the WAL as found by recovery.
@@ -103,12 +107,12 @@ pub(super) struct RecoveredTail {
 
 impl<F: WalFiles> Wal<F> {
     /// Continues a recovered WAL in a new segment.
-    pub(super) fn resume(files: F, id: u64, segment_bytes: u64, segments: &[u64], end: RecoveredTail) -> Self {
+    pub(super) fn resume(files: F, id: u64, segment_bytes: u64, segments: &[(u64, u32)], end: RecoveredTail) -> Self {
         Self {
             files,
             id,
             segment_bytes: segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
-            segments: segments.iter().map(|&number| Segment { number, refs: 0 }).collect(),
+            segments: segments.iter().map(|&(number, end)| Segment { number, refs: 0, end }).collect(),
             highest: end.highest_segment,
             preallocated: None,
             header: None,
@@ -130,6 +134,7 @@ impl<F: WalFiles> Wal<F> {
             fault: None,
             space_error: None,
             retry_ns: 0,
+            scrub: Scrub::default(),
         }
     }
 
@@ -222,6 +227,14 @@ impl<F: WalFiles> Wal<F> {
         self.in_flight.is_some()
     }
 
+    /// Returns the size of the records that are being written in the background.
+    pub fn writing_bytes(&self) -> usize {
+        match &self.in_flight {
+            Some(InFlight::Records(written)) => written.bytes as usize,
+            _ => 0,
+        }
+    }
+
     /// Completes the background write if it has ended. If it was a `sync`, the result is that of the `sync`.
     pub fn poll(&mut self, now_ns: u64) -> Poll<Option<Result<LogPosition, FileError>>> {
         let result = std::task::ready!(self.files.poll_deferred());
@@ -251,9 +264,34 @@ impl<F: WalFiles> Wal<F> {
         (self.fault, self.failed_bytes, self.closed) = (None, 0, false);
         (self.chain, self.end) = (written.chain, written.position.offset + written.bytes);
         if written.is_synced {
-            (self.durable_end, self.synced_ns) = (self.end, now_ns);
+            self.synced_ns = now_ns;
+            self.on_synced();
+        }
+        if written.bytes > 0 {
+            self.scrub.on_written(written.position);
         }
         written.position
+    }
+
+    /// Notes that the active segment is durable up to its end.
+    fn on_synced(&mut self) {
+        self.durable_end = self.end;
+        self.segments.back_mut().into_iter().for_each(|segment| segment.end = self.end);
+        self.record_extent();
+    }
+
+    fn record_extent(&mut self) {
+        // A segment without records may be replaced by another one.
+        let newest =
+            self.segments.back().filter(|segment| self.header.is_some() && segment.end > PREAMBLE_BYTES as u32);
+        if let Some((oldest, newest)) = self.oldest().zip(newest) {
+            self.files.record_extent(WalExtent { wal_id: self.id, oldest, newest: newest.number, end: newest.end });
+        }
+    }
+
+    /// Returns the end of a segment's durable records, unless it has been removed.
+    pub(super) fn end_of(&self, number: u64) -> Option<u32> {
+        self.segments.iter().find(|segment| segment.number == number).map(|segment| segment.end)
     }
 
     fn on_failed(&mut self, fault: FileError, bytes: usize, now_ns: u64) -> FileError {
@@ -315,7 +353,7 @@ impl<F: WalFiles> Wal<F> {
         if self.durable_end < self.end {
             let last = self.segments.back().map_or(0, |segment| segment.number);
             self.files.sync(last)?;
-            self.durable_end = self.end;
+            self.on_synced();
         }
         // From here on the preallocated file is either used or removed.
         self.preallocated = None;
@@ -344,7 +382,7 @@ impl<F: WalFiles> Wal<F> {
             Some(last) => self.files.close(last, u64::from(self.end)),
             None => {}
         }
-        self.segments.push_back(Segment { number, refs: 0 });
+        self.segments.push_back(Segment { number, refs: 0, end: PREAMBLE_BYTES as u32 });
         self.header = Some(header);
         self.capacity = capacity;
         (self.end, self.durable_end) = (PREAMBLE_BYTES as u32, PREAMBLE_BYTES as u32);
@@ -379,11 +417,12 @@ impl<F: WalFiles> Wal<F> {
     /// Preallocates the next segment once the active one is half full.
     pub fn prepare_next_segment(&mut self, now_ns: u64) {
         let half_full = u64::from(self.end) > self.capacity / 2;
-        if !self.closed
-            && half_full
-            && self.preallocated.is_none()
-            && (self.space_error.is_none() || now_ns >= self.retry_ns)
-        {
+        let is_due = match self.space_error {
+            None => !self.closed && half_full,
+            // Publishes are rejected until this succeeds, so no write would reopen a closed segment.
+            Some(_) => self.fault.is_none() && now_ns >= self.retry_ns,
+        };
+        if is_due && self.preallocated.is_none() {
             if let Err(fault) = self.preallocate(self.segment_bytes) {
                 self.space_error = Some(fault);
                 self.retry_ns = now_ns + RETRY_NS;
@@ -407,7 +446,10 @@ impl<F: WalFiles> Wal<F> {
         let number = self.segments.back().map_or(0, |segment| segment.number);
         if self.durable_end < self.end {
             match self.files.sync(number) {
-                Ok(()) => (self.durable_end, self.synced_ns) = (self.end, now_ns),
+                Ok(()) => {
+                    self.synced_ns = now_ns;
+                    self.on_synced();
+                }
                 Err(_) => self.closed = true,
             }
         }
@@ -498,6 +540,7 @@ impl<F: WalFiles> Wal<F> {
         while self.segments.len() > 1 && self.segments.front().is_some_and(|segment| segment.number <= number) {
             self.segments.pop_front().into_iter().for_each(|segment| self.files.remove(segment.number));
         }
+        self.record_extent();
     }
 
     /// Returns the underlying segment storage.

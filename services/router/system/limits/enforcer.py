@@ -20,6 +20,7 @@ from services.router.system.limits.surplus import ConnectionPage, ConnzResponse,
 from services.router.system.peer_requests import PeerRequests
 from services.shared.identity.permissions import UNLIMITED
 from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.telemetry.boundary import Boundary
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
@@ -106,8 +107,10 @@ class LimitEnforcer:
     async def _enforce(self, name: str) -> None:
         retry_s = RETRY_FIRST_S
         while self._is_over_limit(name):
+            has_closed = False
             async with self._limiter:
-                has_closed = await self._close_surplus(name)
+                with Boundary(self._core.log, "the enforcement of an account's limits"):
+                    has_closed = await self._close_surplus(name)
             retry_s = RETRY_FIRST_S if has_closed else min(2 * retry_s, RETRY_MAX_S)
             with trio.move_on_after(retry_s):
                 while self._is_over_limit(name):

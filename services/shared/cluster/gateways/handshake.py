@@ -19,7 +19,13 @@ from services.shared.cluster.gateways.protocol import (
     parse_gateway_info,
 )
 from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-from services.shared.cluster.routes.handshake import CheckPassword, Credentials, Failed
+from services.shared.cluster.links.handshake import (
+    CheckPassword,
+    Credentials,
+    Handshake,
+    check_credentials,
+)
+from services.shared.cluster.routes.handshake import Failed
 from services.shared.cluster.routes.pool import Rejection
 from services.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
 from services.shared.wire import errors
@@ -66,10 +72,10 @@ def _check_line_length(lines: LineBuffer) -> Failed | None:
     return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
 
 
-class OutboundHandshake:
+class OutboundHandshake(Handshake[Outcome]):
     """The dialing side of a handshake with cluster `name`. The caller sends and clears `output`."""
 
-    __slots__ = ("_clusters", "_credentials", "_info", "_input", "_name", "output")
+    __slots__ = ("_clusters", "_credentials", "_info", "_input", "_name")
 
     def __init__(self, clusters: RemoteClusters, *, name: str, credentials: Credentials) -> None:
         self._clusters = clusters
@@ -125,13 +131,13 @@ class OutboundHandshake:
         return _failed(rejection) if rejection is not None else Established(name=self._name, info=info, rest=rest)
 
 
-class InboundHandshake:
+class InboundHandshake(Handshake[Outcome]):
     """The accepting side of a handshake. `output` initially holds this server's INFO.
 
     `cert_authorized` is the result of certificate authentication, or None to check credentials instead.
     """
 
-    __slots__ = ("_cert_authorized", "_clusters", "_connect", "_expected", "_input", "_pending_connect", "output")
+    __slots__ = ("_cert_authorized", "_clusters", "_connect", "_expected", "_input", "_pending_connect")
 
     def __init__(self, clusters: RemoteClusters, *, expected: Credentials, cert_authorized: bool | None = None) -> None:
         self._clusters = clusters
@@ -185,14 +191,7 @@ class InboundHandshake:
     def _check_credentials(self, connect: GatewayConnect) -> bool | CheckPassword:
         if self._cert_authorized is not None:
             return self._cert_authorized
-        if not self._expected.user:
-            return True
-        from services.shared.identity.passwords import is_bcrypt, matches_plain
-
-        user = matches_plain(stored=self._expected.user, provided=connect.user)
-        if user and is_bcrypt(self._expected.password):
-            return CheckPassword(hash=self._expected.password, password=connect.password)
-        return matches_plain(stored=self._expected.password, provided=connect.password) and user
+        return check_credentials(self._expected, connect)
 
     def _handle_info(self, connect: GatewayConnect, verb: bytes, argument: bytes) -> Outcome | None:
         if verb[:4] in (b"PING", b"PONG"):

@@ -6,7 +6,7 @@ Each remote cluster has at most one outbound connection and any number of inboun
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -25,6 +25,7 @@ from services.shared.cluster.gateways.protocol import (
     render_info,
 )
 from services.shared.cluster.routes.pool import Rejection
+from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_gateway_url
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -88,10 +89,11 @@ class ClusterPeer(Struct, frozen=True, kw_only=True):
 
 
 class _Remote:
-    __slots__ = ("configured", "outbound", "urls")
+    __slots__ = ("configured", "outbound", "seeds", "urls")
 
     def __init__(self, urls: Iterable[str], *, configured: bool) -> None:
         self.urls = list(urls)
+        self.seeds = frozenset(self.urls)
         self.configured = configured
         self.outbound: Connection | None = None
 
@@ -137,6 +139,10 @@ class RemoteClusters:
         """Return whether the outbound connection leads to a server that can share a meta group with this one."""
         outbound, scope = self.outbound(name), self._local.meta_scope
         return bool(scope) and outbound is not None and outbound.info.meta_scope == scope
+
+    def reaches_jetstream(self) -> bool:
+        """Return whether an outbound connection leads to a node of a natsfleet JetStream cluster."""
+        return any(remote.outbound is not None and remote.outbound.info.meta_scope for remote in self._remotes.values())
 
     def is_configured(self, name: str) -> bool:
         return name in self._remotes and self._remotes[name].configured
@@ -228,7 +234,7 @@ class RemoteClusters:
             return actions + self.discover(name, urls)
         remote = self._remotes.setdefault(name, _Remote((), configured=False))
         remote.outbound = connection
-        self._add_urls(remote, urls)
+        self._replace_urls(connection, urls)
         line = self._gossip(name, within_cluster=True)
         return [SendLine(cid=peer.cid, line=line) for peer in self._peers.values()]
 
@@ -259,7 +265,8 @@ class RemoteClusters:
                 text = f"Account absent from receive-all-subscriptions-{phase} command"
                 return [Reject(cid=cid, reason=CloseReason.PROTOCOL_VIOLATION, text=text)]
             return [SwitchInterestMode(cid=cid, account=info.account, complete=complete)]
-        return self.discover(connection.name, info.urls)
+        self._replace_urls(connection, info.urls)
+        return []
 
     def discover(self, name: str, urls: Iterable[str]) -> list[Action]:
         """Record a cluster's URLs, and connect to it if it is new."""
@@ -306,6 +313,22 @@ class RemoteClusters:
 
     def _gossip(self, name: str, *, within_cluster: bool) -> bytes:
         return render_gossip(self._local, name, self.addresses(name), within_cluster=within_cluster)
+
+    def _replace_urls(self, outbound: Connection, urls: Sequence[str]) -> None:
+        """Forget the discovered IP addresses that a cluster no longer advertises, except the one that is in use."""
+        remote = self._remotes[outbound.name]
+
+        def is_kept(text: str) -> bool:
+            url = parse_gateway_url(text)
+            return (
+                text in remote.seeds
+                or not is_ip_address(url.host)
+                or (url.host, url.port) == (outbound.ip, outbound.port)
+            )
+
+        if urls:
+            remote.urls = list(filter(is_kept, remote.urls))
+            self._add_urls(remote, urls)
 
     def _add_urls(self, remote: _Remote, urls: Iterable[str]) -> None:
         known = {parse_gateway_url(text).address for text in remote.urls}

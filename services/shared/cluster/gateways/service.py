@@ -8,12 +8,13 @@ from __future__ import annotations
 import random
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any, Final, assert_never
+from functools import partial
+from typing import Any, TypeAlias, assert_never
 
 import trio
+from msgspec import Struct
 
 from services.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
-from services.shared.cluster.gateways.handshake_io import GatewayLayers, HandshakeResult, run_handshake, start_tls
 from services.shared.cluster.gateways.protocol import parse_gateway_info, read_gateway_info
 from services.shared.cluster.gateways.remote_clusters import (
     Action,
@@ -26,32 +27,42 @@ from services.shared.cluster.gateways.remote_clusters import (
     SwitchInterestMode,
 )
 from services.shared.cluster.gateways.transport import GatewayTransport
-from services.shared.cluster.routes.backoff import RETRY_S, ErrorReporting, retry_after_s
-from services.shared.cluster.routes.handshake import Credentials, Failed
-from services.shared.cluster.routes.handshake_io import format_socket_error, send_error
+from services.shared.cluster.links.accept import accept_links
+from services.shared.cluster.links.backoff import JITTER_S, ErrorReporting, retry_after_s
+from services.shared.cluster.links.dial import Link, dial
+from services.shared.cluster.links.handshake import (
+    Credentials,
+)
+from services.shared.cluster.links.handshake_io import (
+    TIMED_OUT,
+    run_handshake,
+    send_error,
+)
+from services.shared.cluster.links.tls import LinkTls
+from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
 from services.shared.cluster.routes.peer import Peer
-from services.shared.cluster.routes.pool import Rejection
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.gateway import GatewayOptions
 from services.shared.config.urls.routes import RouteUrl, parse_gateway_url
 from services.shared.identity.passwords import is_bcrypt
-from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.pins import UNPINNED_TEXT
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
-from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
-DIAL_TIMEOUT_S: Final = 1.0
-JITTER_S: Final = 0.1
-HANDSHAKE_TIMEOUT_S: Final = 2.0
+HandshakeResult: TypeAlias = Established | Failed | str
+"""A handshake outcome, or an error message if the connection failed."""
 
-HANDSHAKES_MAX: Final = 256
-"""Maximum concurrent inbound handshakes."""
 
-_AUTH_TIMEOUT: Final = Failed(
-    rejection=Rejection(reason=CloseReason.AUTHENTICATION_TIMEOUT, text=errors.AUTHENTICATION_TIMEOUT),
-    text="authentication timeout",
-)
+class GatewayTls(Struct, frozen=True, kw_only=True):
+    """The TLS settings for each configured cluster, and the default for inbound connections and discovered clusters."""
+
+    default: LinkTls
+    remotes: Mapping[str, LinkTls]
+
+    def for_cluster(self, name: str) -> LinkTls:
+        return self.remotes.get(name, self.default)
 
 
 class GatewayService:
@@ -63,7 +74,7 @@ class GatewayService:
         options: GatewayOptions,
         *,
         transport: GatewayTransport,
-        layers: GatewayLayers,
+        tls: GatewayTls,
         reporting: ErrorReporting,
         log: Logger,
     ) -> None:
@@ -71,11 +82,10 @@ class GatewayService:
         self._options = options
         self._credentials = Credentials(user=options.user, password=options.password)
         self._transport = transport
-        self.layers = layers
+        self.tls = tls
         self._reporting = reporting
         self._log = log
         self._disconnected: dict[str, trio.Event] = {}
-        self._handshakes = 0
         self.on_change: Callable[[], None] = lambda: None
         """Called after a connection is established or closed."""
 
@@ -85,21 +95,7 @@ class GatewayService:
             self._nursery = nursery
             for name in self.clusters.names:
                 nursery.start_soon(self._maintain_outbound, name)
-            while True:
-                await trio.lowlevel.wait_readable(listener)
-                try:
-                    connection, address = listener.accept()
-                except (BlockingIOError, ConnectionAbortedError):
-                    continue
-                except OSError as error:
-                    self._log.error(f"Error accepting a gateway: {error}; trying again in {RETRY_S} s")
-                    await trio.sleep(RETRY_S)
-                    continue
-                if self._handshakes >= HANDSHAKES_MAX:
-                    connection.close()
-                    continue
-                connection.setblocking(False)
-                nursery.start_soon(self._handle_inbound, connection, address[0].removeprefix("::ffff:"), address[1])
+            await accept_links(listener, self._handle_inbound, kind="gateway", log=self._log)
 
     # Transport callbacks.
 
@@ -158,56 +154,33 @@ class GatewayService:
 
     # Connection setup.
 
-    async def _handle_inbound(self, connection: socket.socket, ip: str, port: int) -> None:
-        credentials = self._credentials
-        timeout_ns = self._options.auth_timeout_ns
-        self._handshakes += 1
-        self._log.info(f"{ip}:{port} - Processing inbound gateway connection")
-        try:
-            with connection:
-                stream = LayeredStream(trio.socket.from_stdlib_socket(connection))
-                layers = self.layers.default
-                if failure := await start_tls(stream, layers.accept(), layers):
-                    self._log.error(f"{ip}:{port} - {failure}")
-                    return
-                handshake = InboundHandshake(
-                    self.clusters, expected=credentials, cert_authorized=layers.authorize_certificate(stream.tls)
-                )
-                outcome: HandshakeResult = _AUTH_TIMEOUT
-                with trio.move_on_after(HANDSHAKE_TIMEOUT_S if timeout_ns is None else timeout_ns / 1e9):
-                    outcome = await run_handshake(stream, handshake)
-                match outcome:
-                    case Established():
-                        self._register(stream, outcome, outbound=False, ip=ip, port=port)
-                    case Failed():
-                        await self._reject(stream, outcome, f"{ip}:{port}")
-                    case str():
-                        self._log.debug(f"{ip}:{port} - Gateway connection lost during handshake: {outcome}")
-                    case _:
-                        assert_never(outcome)
-        finally:
-            self._handshakes -= 1
+    async def _handle_inbound(self, link: Link) -> None:
+        self._log.info(f"{link.address} - Processing inbound gateway connection")
+        tls = self.tls.default
+        await tls.accept(link.stream)
+        handshake = InboundHandshake(
+            self.clusters, expected=self._credentials, cert_authorized=tls.authorize_certificate(link.stream.tls)
+        )
+        outcome = await run_handshake(link.stream, handshake, timeout_ns=self._options.auth_timeout_ns)
+        if isinstance(outcome, Established):
+            self._register(link, outcome, outbound=False)
+        else:
+            await self._reject(link, outcome or AUTH_TIMEOUT)
 
     async def _maintain_outbound(self, name: str) -> None:
         """Connect to a remote cluster, and reconnect whenever the connection is lost.
 
-        An implicit gateway is dropped after `connect_retries` attempts, unless it has an inbound connection.
+        An attempt covers all of its URLs. An implicit gateway is dropped after `connect_retries` attempts, unless it
+        has an inbound connection.
         """
         attempt, connected = 0, False
         while True:
             attempt += 1
-            url = parse_gateway_url(random.choice(self.clusters.urls(name)))
-            due = self._reporting.is_due(attempt, connected_before=connected)
-            write = self._log.info if due else self._log.debug
-            write(f"Connecting to {self._describe_target(name, url)} (attempt {attempt})")
-            outcome = await self._dial(name, url)
-            if isinstance(outcome, Established):
+            if await self._try_urls(
+                name, attempt, is_reported=self._reporting.is_due(attempt, connected_before=connected)
+            ):
                 attempt, connected = 0, True
                 await self._wait_disconnected(name)
-            else:
-                text = outcome if isinstance(outcome, str) else outcome.text
-                write = self._log.error if due else self._log.debug
-                write(f"Error connecting to {self._describe_target(name, url)} (attempt {attempt}): {text}")
             explicit = self.clusters.is_configured(name)
             if not explicit and attempt > self._options.connect_retries and not self.clusters.has_inbound(name):
                 self.clusters.forget(name)
@@ -215,63 +188,75 @@ class GatewayService:
             wait_s = retry_after_s(attempt, backoff=self._options.connect_backoff) if attempt or explicit else 0
             await trio.sleep(wait_s + random.uniform(0, JITTER_S))
 
+    async def _try_urls(self, name: str, attempt: int, *, is_reported: bool) -> bool:
+        """Dial a cluster's URLs in random order, and return whether one has connected."""
+        urls = self.clusters.urls(name)
+        for url in map(parse_gateway_url, random.sample(urls, len(urls))):
+            target = f"{self._describe_target(name, url)} (attempt {attempt})"
+            (self._log.info if is_reported else self._log.debug)(f"Connecting to {target}")
+            outcome: HandshakeResult = DESCRIPTION
+            with Boundary(self._log, "a gateway handshake"):
+                outcome = await self._dial(name, url)
+            if isinstance(outcome, Established):
+                return True
+            text = outcome if isinstance(outcome, str) else outcome.text
+            (self._log.error if is_reported else self._log.debug)(f"Error connecting to {target}: {text}")
+        return False
+
     async def _dial(self, name: str, url: RouteUrl) -> HandshakeResult:
+        connect = partial(self._connect, name, url)
+        return await dial(url.host, url.port, connect, is_final=lambda outcome: isinstance(outcome, Established))
+
+    async def _connect(self, name: str, url: RouteUrl, link: Link) -> HandshakeResult:
         credentials = Credentials(user=url.user, password=url.password)
         if not url.user:
             # Never send a bcrypt hash as the password.
             credentials = Credentials() if is_bcrypt(self._credentials.password) else self._credentials
-        handshake = OutboundHandshake(self.clusters, name=name, credentials=credentials)
-        stream = None
-        try:
-            with trio.move_on_after(DIAL_TIMEOUT_S):
-                stream = await trio.open_tcp_stream(url.host, url.port)
-        except OSError as error:
-            return f"dial tcp {url.address}: {format_socket_error(error)}"
-        if stream is None:
-            return f"dial tcp {url.address}: i/o timeout"
         self._log.info(f"Creating outbound gateway connection to {quote(name)}")
-        outcome: HandshakeResult = "handshake timed out"
-        try:
-            with stream.socket:
-                layers, layered = self.layers.for_cluster(name), LayeredStream(stream.socket)
-                if failure := await start_tls(layered, layers.dial(url.host), layers):
-                    return failure
-                with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
-                    outcome = await run_handshake(layered, handshake)
-                    if isinstance(outcome, Established):
-                        ip, port = stream.socket.getpeername()[:2]
-                        self._register(layered, outcome, outbound=True, ip=ip, port=port)
-                    elif isinstance(outcome, Failed):
-                        await self._reject(layered, outcome, url.address)
-        except OSError as error:
-            return format_socket_error(error)
-        return outcome
+        await self.tls.for_cluster(name).connect(link.stream, url.host)
+        outcome = await run_handshake(link.stream, OutboundHandshake(self.clusters, name=name, credentials=credentials))
+        if isinstance(outcome, Established):
+            return self._register(link, outcome, outbound=True)
+        if outcome is not None:
+            await self._reject(link, outcome)
+        return outcome or TIMED_OUT
 
-    def _register(self, stream: LayeredStream, established: Established, *, outbound: bool, ip: str, port: int) -> None:
+    def _register(self, link: Link, established: Established, *, outbound: bool) -> HandshakeResult:
+        tls = self.tls.for_cluster(established.name) if outbound else self.tls.default
+        if not tls.still_allows(link.stream.tls):
+            self._log.error(f"{link.address} - {UNPINNED_TEXT}")
+            return UNPINNED_TEXT
         connection = Connection(
             cid=self._transport.next_cid(),
             name=established.name,
             outbound=outbound,
             info=established.info,
-            ip=ip,
-            port=port,
+            ip=link.ip,
+            port=link.port,
         )
         if outbound:
             self._disconnected[established.name] = trio.Event()
-        actions = self.clusters.join(connection)
-        side = "Outbound gateway connection to" if outbound else "Inbound gateway connection from"
-        self._log.info(
-            f"{_prefix(connection)} - {side} {quote(established.name)} ({established.info.server_id}) registered"
-        )
-        fd, layers = stream.detach(established.rest)
-        self._transport.hand_over(fd, layers, connection)
-        self._apply(actions)
-        self.on_change()
+        with Boundary(self._log, "a gateway handshake", on_failure=partial(self._abort, connection.cid)):
+            actions = self.clusters.join(connection)
+            side = "Outbound gateway connection to" if outbound else "Inbound gateway connection from"
+            self._log.info(
+                f"{_prefix(connection)} - {side} {quote(established.name)} ({established.info.server_id}) registered"
+            )
+            fd, layers = link.stream.detach(established.rest)
+            self._transport.hand_over(fd, layers, connection)
+            self._apply(actions)
+            self.on_change()
+            return established
+        return DESCRIPTION
 
-    async def _reject(self, stream: LayeredStream, failed: Failed, address: str) -> None:
-        self._log.error(f"{address} - {failed.text}")
-        if failed.rejection.text:
-            await send_error(stream, failed.rejection.text)
+    def _abort(self, cid: int) -> None:
+        """Undo a failed registration, whether or not the engine has got the connection."""
+        self._transport.close(cid, CloseReason.INTERNAL_ERROR)
+        self.on_closed(cid, CloseReason.INTERNAL_ERROR, "")
+
+    async def _reject(self, link: Link, failed: Failed) -> None:
+        self._log.error(f"{link.address} - {failed.text}")
+        await send_error(link.stream, failed.rejection.text)
 
     async def _wait_disconnected(self, name: str) -> None:
         disconnected = self._disconnected.get(name)

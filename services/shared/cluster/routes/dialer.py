@@ -8,40 +8,47 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from typing import Final, Protocol
+from functools import partial
+from typing import Final, Protocol, TypeAlias
 
 import trio
 from msgspec import Struct
+from msgspec.structs import replace
 
-from services.shared.cluster.routes.actions import Dial
-from services.shared.cluster.routes.backoff import RETRY_S, ErrorReporting, retry_after_s
-from services.shared.cluster.routes.handshake import (
+from services.shared.cluster.links.backoff import JITTER_S, RETRY_S, ErrorReporting, retry_after_s
+from services.shared.cluster.links.dial import Link, LinkError, dial, format_socket_error, resolve
+from services.shared.cluster.links.handshake import (
     Credentials,
+)
+from services.shared.cluster.links.handshake_io import (
+    TIMED_OUT,
+    run_handshake,
+    send_error,
+)
+from services.shared.cluster.links.tls import LinkTls
+from services.shared.cluster.routes.actions import Dial
+from services.shared.cluster.routes.addresses import SELF, RouteAddresses
+from services.shared.cluster.routes.handshake import (
     Established,
     Failed,
     OutboundHandshake,
     duplicate_route,
 )
-from services.shared.cluster.routes.handshake_io import (
-    HANDSHAKE_TIMEOUT_S,
-    HandshakeResult,
-    RouteLayers,
-    format_socket_error,
-    reject_peer,
-    run_handshake,
-    start_tls,
-)
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import RouteKey
-from services.shared.cluster.routes.pool_connector import JITTER_S, PoolConnector
+from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT
 from services.shared.config.options.cluster import ClusterOptions
+from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import RouteUrl, parse_route_url
-from services.shared.net.layered_stream import LayeredStream
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 
-DIAL_TIMEOUT_S: Final = 1.0
-"""TCP connect timeout."""
+HandshakeResult: TypeAlias = Established | Failed | str
+"""A handshake outcome, or an error message if the connection failed."""
+
+REFRESH_S: Final = 10.0
+"""Interval between lookups of a name whose servers are all connected, because it may gain addresses."""
 
 IMPLICIT_ROUTES_MAX: Final = 256
 """Maximum number of implicit routes dialed concurrently."""
@@ -51,14 +58,18 @@ class RouteSettings(Struct, frozen=True, kw_only=True):
     """The route settings that a reload replaces together."""
 
     options: ClusterOptions
-    layers: RouteLayers
+    tls: LinkTls
     reporting: ErrorReporting
 
 
 class DialTarget(Struct, frozen=True, kw_only=True):
-    """A URL and credentials to dial. `configured` is the original URL string of an explicit route."""
+    """A URL and credentials to dial. `configured` is the original URL string of an explicit route.
+
+    `ip` selects one address of the URL's host. Otherwise each gets its turn.
+    """
 
     url: RouteUrl
+    ip: str = ""
     credentials: Credentials
     configured: str = ""
     gossip_mode: int = GOSSIP_DEFAULT
@@ -72,9 +83,7 @@ class DialTarget(Struct, frozen=True, kw_only=True):
 class RegisterRoute(Protocol):
     """Callback that registers a route after its handshake."""
 
-    def __call__(
-        self, stream: LayeredStream, established: Established, /, *, ip: str, port: int, target: DialTarget
-    ) -> HandshakeResult:
+    def __call__(self, link: Link, established: Established, /, *, target: DialTarget) -> HandshakeResult:
         """Register the route dialed at `target` and return the result."""
 
 
@@ -99,6 +108,8 @@ class RouteDialer:
         self._explicit: dict[str, trio.CancelScope] = {}
         self.server_ids: dict[str, str] = {}
         """The server ID found at each configured URL; empty for a route to self."""
+        self.unreached: dict[str, list[str]] = {}
+        """By configured URL, the addresses of further servers that its name stands for and that are not connected."""
         self.on_identified: Callable[[], None] = lambda: None
         self._untried = set(settings.options.routes)
         self.tried = trio.Event()
@@ -117,43 +128,87 @@ class RouteDialer:
         self._settings = settings
         for text in removed:
             self._explicit.pop(text).cancel()
+            self.unreached.pop(text, None)
 
     async def _run_explicit(self, text: str, scope: trio.CancelScope) -> None:
         """Maintain an explicit route until a reload removes it."""
-        with scope:
-            await self._dial_forever(text)
-
-    async def _dial_forever(self, text: str) -> None:
-        """Connect an explicit route, and reconnect whenever it is lost."""
         url = parse_route_url(text)
         target = DialTarget(url=url, credentials=Credentials(user=url.user, password=url.password), configured=text)
+        with scope:
+            async with trio.open_nursery() as pools:
+                await self._dial_forever(target, pools)
+
+    async def _dial_forever(self, target: DialTarget, pools: trio.Nursery) -> None:
+        """Connect to every server behind an explicit route, and reconnect whenever one is lost."""
+        addresses, lost, failures = RouteAddresses(), trio.Event(), dict[str, HandshakeResult]()
         attempt, connected = 0, False
+
+        async def keep(ip: str, server_id: str, solicited: bool) -> None:
+            await self._fill_pool(server_id, replace(target, ip=ip), solicited=solicited)
+            addresses.on_lost(ip)
+            self._publish(target, addresses)
+            lost.set()
+
+        async def connect(ip: str) -> None:
+            nonlocal attempt, connected
+            outcome = await self._dial(replace(target, ip=ip))
+            if isinstance(outcome, Failed) and outcome.rejection.self_route:
+                self._log.debug(f'Detected route to self, ignoring "{replace(target.url, host=ip).address}"')
+                addresses.on_reached(ip, SELF)
+            elif server_id := _connected_server_id(outcome):
+                attempt, connected = 0, True
+                addresses.on_reached(ip, server_id)
+                pools.start_soon(keep, ip, server_id, isinstance(outcome, Established))
+            else:
+                failures[ip] = outcome
+            self._publish(target, addresses)
+
         while True:
-            attempt += 1
-            outcome = await self._dial(target)
-            self._untried.discard(text)
+            lost = trio.Event()
+            failures.clear()
+            problems: list[HandshakeResult]
+            try:
+                ips = addresses.on_resolved(await resolve(target.url.host))
+            except LinkError as error:
+                problems = [] if addresses.server_id is not None and not addresses.unreached else [str(error)]
+            else:
+                self._publish(target, addresses)
+                async with trio.open_nursery() as dials:
+                    for ip in ips:
+                        dials.start_soon(connect, ip)
+                problems = [failures[ip] for ip in addresses.unreached if ip in failures]
+            self._untried.discard(target.configured)
             if not self._untried:
                 self.tried.set()
-            if isinstance(outcome, Failed) and outcome.rejection.self_route:
-                self._log.debug(f'Detected route to self, ignoring "{url.address}"')
-                self.server_ids[text] = ""
-                self.on_identified()
-                return
-            server_id = _connected_server_id(outcome)
-            if server_id:
-                attempt, connected = 0, True
-                self.server_ids[text] = server_id
-                self.on_identified()
-                await self._fill_pool(server_id, target, solicited=isinstance(outcome, Established))
-            else:
-                self._log_failure(outcome, attempt, connected=connected)
+            attempt = attempt + 1 if problems else 0
+            for problem in problems:
+                self._log_failure(problem, attempt, connected=connected)
+            if not problems and is_ip_address(target.url.host):
+                await lost.wait()
+            elif not problems and self._mesh.servers:  # A server that is alone keeps looking at the usual pace.
+                with trio.move_on_after(REFRESH_S):
+                    await lost.wait()
             wait_s = retry_after_s(attempt, backoff=self._settings.options.connect_backoff)
             await trio.sleep(wait_s + random.uniform(0, JITTER_S))
 
-    async def dial_implicit(self, dial: Dial) -> None:
+    def _publish(self, target: DialTarget, addresses: RouteAddresses) -> None:
+        """Update `server_ids` and `unreached`. A URL keeps the ID of a server that has disconnected."""
+        text, server_id = target.configured, addresses.server_id
+        before = self.server_ids.get(text), self.unreached.get(text, [])
+        if server_id is not None:
+            self.server_ids[text] = server_id
+        elif self.server_ids.get(text) == SELF:
+            del self.server_ids[text]
+        # While no server is connected, the URL itself stands for one of them.
+        further = addresses.unreached[1:] if server_id is None else addresses.unreached
+        self.unreached[text] = [replace(target.url, host=ip).address for ip in further]
+        if (self.server_ids.get(text), self.unreached[text]) != before:
+            self.on_identified()
+
+    async def dial_implicit(self, gossip: Dial) -> None:
         """Dial a server discovered through gossip, giving up after `connect_retries` retries."""
         try:
-            url = parse_route_url(dial.url)
+            url = parse_route_url(gossip.url)
         except ValueError as error:
             self._log.debug(f"Ignoring implicit route with invalid URL: {error}")
             return
@@ -163,8 +218,8 @@ class RouteDialer:
         credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
         target = DialTarget(
             url=url,
-            credentials=credentials if dial.auth_required else Credentials(),
-            gossip_mode=dial.gossip_mode,
+            credentials=credentials if gossip.auth_required else Credentials(),
+            gossip_mode=gossip.gossip_mode,
         )
         self._implicit.add(url.address)
         try:
@@ -188,7 +243,7 @@ class RouteDialer:
     async def _fill_pool(self, server_id: str, target: DialTarget, *, solicited: bool) -> None:
         """Keep the route pool to a server full until the server disconnects."""
 
-        async def dial(server_id: str, key: RouteKey) -> bool:
+        async def dial_route(server_id: str, key: RouteKey) -> bool:
             outcome = await self._dial(target, (server_id, key))
             if not isinstance(outcome, Established):
                 name = f'account "{key.account}"' if key.account else f"slot {key.slot}"
@@ -197,37 +252,29 @@ class RouteDialer:
 
         self._mesh.solicit(server_id, explicit=target.explicit, url=target.configured)
         await self._pool_connector.maintain(
-            server_id, dial, delay_s=RETRY_S if target.explicit else 0, solicited=solicited
+            server_id, dial_route, delay_s=RETRY_S if target.explicit else 0, solicited=solicited
         )
 
     async def _dial(self, target: DialTarget, expected: tuple[str, RouteKey] | None = None) -> HandshakeResult:
+        with Boundary(self._log, "a route handshake"):
+            connect = partial(self._connect, target, expected)
+            return await dial(target.ip or target.url.host, target.url.port, connect, is_final=_is_connected)
+        return DESCRIPTION
+
+    async def _connect(self, target: DialTarget, expected: tuple[str, RouteKey] | None, link: Link) -> HandshakeResult:
+        await self._settings.tls.connect(link.stream, target.url.host)
         handshake = OutboundHandshake(
             self._mesh, credentials=target.credentials, gossip_mode=target.gossip_mode, expected=expected
         )
-        outcome: HandshakeResult = "i/o timeout"
+        thresholds_ns = self._settings.options.compression.rtt_thresholds_ns
         try:
-            with trio.move_on_after(DIAL_TIMEOUT_S):
-                stream = await trio.open_tcp_stream(target.url.host, target.url.port)
-                outcome = "handshake timed out"
-        except OSError as error:
-            return f"dial tcp {target.url.address}: {format_socket_error(error)}"
-        if outcome == "i/o timeout":
-            return f"dial tcp {target.url.address}: i/o timeout"
-        layered = LayeredStream(stream.socket)
-        try:
-            with stream.socket:
-                layers = self._settings.layers
-                if failure := await start_tls(layered, layers.dial(target.url.host), layers):
-                    return failure
-                with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
-                    outcome = await run_handshake(layered, handshake, self._settings.layers)
-                    if isinstance(outcome, Established):
-                        ip, port = stream.socket.getpeername()[:2]
-                        return self._register(layered, outcome, ip=ip, port=port, target=target)
-                    if isinstance(outcome, Failed):
-                        await reject_peer(layered, outcome, target.url.address, self._log)
-        except OSError as error:
-            return format_socket_error(error)
+            outcome = await run_handshake(link.stream, handshake, rtt_thresholds_ns=thresholds_ns) or TIMED_OUT
+            if isinstance(outcome, Established):
+                return self._register(link, outcome, target=target)
+            if isinstance(outcome, Failed):
+                await reject_peer(link, outcome, self._log)
+        except (LinkError, OSError) as error:
+            outcome = format_socket_error(error)
         finally:
             handshake.release()
             self._pool_connector.notify()
@@ -242,6 +289,17 @@ class RouteDialer:
         due = self._settings.reporting.is_due(attempt, connected_before=connected)
         write = self._log.error if due else self._log.debug
         write(f"Error trying to {again}connect to route (attempt {attempt}): {_failure_message(outcome)}")
+
+
+async def reject_peer(link: Link, failed: Failed, log: Logger) -> None:
+    """Log a failed handshake and send its -ERR, if any."""
+    rejection = failed.rejection
+    (log.debug if rejection.self_route or rejection.duplicate_of else log.error)(f"{link.address} - {failed.text}")
+    await send_error(link.stream, rejection.text)
+
+
+def _is_connected(outcome: HandshakeResult) -> bool:
+    return bool(_connected_server_id(outcome))
 
 
 def _failure_message(outcome: HandshakeResult) -> str:

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 from typing import Final
 
-from msgspec.structs import replace
-
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.certificate_auth import CertificateAuth
 from services.shared.cluster.compression import is_s2_mode
-from services.shared.cluster.routes.handshake_io import RouteLayers
+from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.pool import PoolConfig, RouteKey
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.options.node import Options
-from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_route_url
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.handover import Handover, RemoteServer, TimeoutOverrides
@@ -45,7 +41,7 @@ def build_pool_config(
         return PoolConfig(accounts=frozenset(accounts))
     system = (system_account,) if system_account is not None else ()
     pinned = dict.fromkeys(name for name in (*cluster.accounts, *system) if name in accounts)
-    return PoolConfig(size=cluster.pool_size, pinned=tuple(pinned), accounts=frozenset(accounts))
+    return PoolConfig(size=cluster.pool_size, pinned=pinned.keys(), accounts=frozenset(accounts))
 
 
 def register_accounts(
@@ -62,31 +58,12 @@ def register_accounts(
         )
 
 
-def build_route_layers(cluster: ClusterOptions, checks: ChecksFor = no_checks) -> RouteLayers:
-    """Build the TLS and compression settings. Raise ValueError if the TLS files are unusable."""
+def build_route_tls(cluster: ClusterOptions, checks: ChecksFor = no_checks) -> LinkTls:
+    """Build the TLS settings. Raise ValueError if the files are unusable."""
     if cluster.tls is None:
-        return RouteLayers(rtt_thresholds_ns=cluster.compression.rtt_thresholds_ns)
-    from services.shared.net.tls import build_tls_client, build_tls_server
-
-    # Routes always use mutual TLS.
-    tls = replace(cluster.tls, verify=True)
+        return LinkTls()
     hosts = [parse_route_url(text).host for text in cluster.routes]
-    return RouteLayers(
-        rtt_thresholds_ns=cluster.compression.rtt_thresholds_ns,
-        server=build_tls_server(tls),
-        client=build_tls_client(tls),
-        tls_timeout_s=tls.timeout_ns / 1e9,
-        tls_name=next((host for host in hosts if not is_ip_address(host)), ""),
-        cert_auth=build_cert_auth(tls, user=cluster.user, hosts=hosts),
-        checks=checks("Router", tls),
-    )
-
-
-def build_cert_auth(tls: TlsOptions, *, user: str, hosts: Sequence[str]) -> CertificateAuth | None:
-    """Return the certificate authentication rules, or None if the TLS block enables none."""
-    if not tls.verify_and_map and not tls.check_known_urls:
-        return None
-    return CertificateAuth(user=user if tls.verify_and_map else "", hosts=tuple(hosts) if tls.check_known_urls else ())
+    return build_mutual_tls(cluster.tls, kind="route", hosts=hosts, user=cluster.user, checks=partial(checks, "Router"))
 
 
 def ping_interval_ns(options: Options, cluster: ClusterOptions) -> int:

@@ -16,6 +16,13 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
+from services.shared.cluster.links.handshake import (
+    CheckPassword,
+    Credentials,
+    Handshake,
+    StartCompression,
+    check_credentials,
+)
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import Rejection, RouteKey
 from services.shared.cluster.routes.protocol import (
@@ -26,22 +33,12 @@ from services.shared.cluster.routes.protocol import (
     parse_connect,
     parse_info,
 )
-from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 _ROUTE_OPS: Final = frozenset(
     (b"RS+", b"RS-", b"RMSG", b"HMSG", b"LS+", b"LS-", b"LMSG", b"PING", b"PONG", b"INFO", b"+OK")
 )
-
-
-class Credentials(Struct, frozen=True, kw_only=True):
-    """A username and password; empty if unset."""
-
-    user: str = ""
-    password: str = ""
-
-    __repr__ = repr_without("password")
 
 
 class Established(Struct, frozen=True, kw_only=True):
@@ -65,30 +62,16 @@ class Failed(Struct, frozen=True, kw_only=True):
     text: str
 
 
+AUTH_TIMEOUT: Final = Failed(
+    rejection=Rejection(reason=CloseReason.AUTHENTICATION_TIMEOUT, text=errors.AUTHENTICATION_TIMEOUT),
+    text="authentication timeout",
+)
+
+
 def duplicate_route(info: RouteInfo) -> Failed:
     """Build the failure for a server that is already connected."""
     reason = CloseReason.DUPLICATE_ROUTE
     return Failed(rejection=Rejection(reason=reason, duplicate_of=info.server_id), text=reason.text)
-
-
-class StartCompression(Struct, frozen=True, kw_only=True):
-    """Enable compression in both directions after sending the pending `output`.
-
-    `received` is compressed input that was already read. `info_line` is the first data to send compressed.
-    """
-
-    mode: str
-    received: bytes
-    info_line: bytes
-
-
-class CheckPassword(Struct, frozen=True, kw_only=True):
-    """Asks the caller to run a slow bcrypt check and pass the result to `on_password_checked`."""
-
-    hash: str
-    password: str
-
-    __repr__ = repr_without("hash", "password")
 
 
 Outcome: TypeAlias = Established | Failed
@@ -100,7 +83,7 @@ def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
     return Failed(rejection=Rejection(reason=reason, text=err), text=text)
 
 
-class OutboundHandshake:
+class OutboundHandshake(Handshake[Outcome]):
     """The dialing side of a handshake. The caller sends and clears `output`, and must call `release` at the end.
 
     `expected` is the server ID and route key to connect, or None for the first route to a server.
@@ -115,7 +98,6 @@ class OutboundHandshake:
         "_key",
         "_lines",
         "_mesh",
-        "output",
     )
 
     def __init__(
@@ -191,7 +173,7 @@ class OutboundHandshake:
         if not mode:
             return self._send_info(info, self._compression, connect=connect)
         self.output += connect + self._mesh.info_line(gossip_mode=self._gossip_mode, compression=mode)
-        return StartCompression(mode=mode, received=self._lines.take(), info_line=b"")
+        return StartCompression(mode=mode, received=self._lines.take())
 
     def _send_info(self, info: RouteInfo, compression: str, *, connect: bytes = b"") -> Failed | None:
         key = self._mesh.claim(info, requested=self._expected[1] if self._expected is not None else None)
@@ -222,19 +204,7 @@ class OutboundHandshake:
         )
 
 
-def check_credentials(expected: Credentials, connect: RouteConnect) -> bool | CheckPassword:
-    """Check the credentials in CONNECT. Return `CheckPassword` if a bcrypt check is needed."""
-    if not expected.user:
-        return True
-    from services.shared.identity.passwords import is_bcrypt, matches_plain
-
-    user = matches_plain(stored=expected.user, provided=connect.user)
-    if user and is_bcrypt(expected.password):
-        return CheckPassword(hash=expected.password, password=connect.password)
-    return matches_plain(stored=expected.password, provided=connect.password) and user
-
-
-class InboundHandshake:
+class InboundHandshake(Handshake[Outcome]):
     """The accepting side of a handshake. `output` initially holds this server's INFO.
 
     `cert_authorized` is the result of certificate authentication, or None to check credentials instead.
@@ -248,7 +218,6 @@ class InboundHandshake:
         "_lines",
         "_mesh",
         "_pending_connect",
-        "output",
     )
 
     def __init__(self, mesh: Mesh, *, expected: Credentials, cert_authorized: bool | None = None) -> None:

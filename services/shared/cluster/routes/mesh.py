@@ -362,7 +362,7 @@ class Mesh:
 
     def _unpinned(self) -> list[Peer]:
         """Return the dedicated routes of accounts that are no longer pinned."""
-        pinned = ("", *self._pool_config.pinned)
+        pinned = {"", *self._pool_config.pinned}
         return [peer for peer in self._peers.values() if peer.key.account not in pinned]
 
     def _broadcast_info(self) -> list[Action]:

@@ -53,7 +53,7 @@ class PoolConfig(Struct, frozen=True, kw_only=True):
     """
 
     size: int = 0
-    pinned: tuple[str, ...] = ()
+    pinned: Collection[str] = ()
     accounts: Container[str] = frozenset()
 
     def slot_of(self, account: str) -> int | None:

@@ -11,11 +11,10 @@ from typing import Final, TypeAlias
 
 import trio
 
-from services.shared.cluster.routes.backoff import RETRY_MAX_S, RETRY_S
+from services.shared.cluster.links.backoff import JITTER_S, RETRY_MAX_S, RETRY_S
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import RouteKey
 
-JITTER_S: Final = 0.1
 INBOUND_GRACE_S: Final = 0.25
 """Time given to a peer that dialed first to open the rest of the pool itself."""
 

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
+from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
 ASYNC_INFO_PROTOCOL: Final = 1
 TRACING_PROTOCOL: Final = 3
@@ -252,23 +253,11 @@ class FieldReader:
 
 
 def json_object(text: bytes) -> dict[str, Any]:
-    """Parse a JSON object, or raise MalformedLineError. Lone surrogates become U+FFFD, as in nats-server."""
+    """Parse a JSON object, or raise MalformedLineError."""
     try:
-        fields = _replace_surrogates(json.loads(text))
-    except (ValueError, RecursionError) as error:
+        fields = parse_json(text)
+    except InvalidJsonError as error:
         raise MalformedLineError(f"invalid JSON: {error}") from None
     if not isinstance(fields, dict):
         raise MalformedLineError("expected a JSON object")
     return fields
-
-
-def _replace_surrogates(value: object) -> object:
-    """Return a decoded JSON value whose strings can all be encoded as UTF-8."""
-    match value:
-        case str() if not value.isascii():
-            return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-        case list():
-            return [_replace_surrogates(item) for item in value]
-        case dict():
-            return {_replace_surrogates(key): _replace_surrogates(item) for key, item in value.items()}
-    return value

@@ -32,7 +32,8 @@ def diff_routes(*, old: ClusterOptions, new: ClusterOptions, peers: Iterable[Pee
     inbound routes are reauthenticated.
     """
     peers = tuple(peers)
-    removed = tuple(url for url in dict.fromkeys(old.routes) if url not in new.routes)
+    before, after = dict.fromkeys(old.routes), dict.fromkeys(new.routes)
+    removed = dict.fromkeys(url for url in before if url not in after)
     dropped = {peer.cid: CloseReason.ROUTE_REMOVED for peer in peers if peer.url in removed}
     if old.compression.mode != new.compression.mode:
         for peer in peers:
@@ -44,6 +45,6 @@ def diff_routes(*, old: ClusterOptions, new: ClusterOptions, peers: Iterable[Pee
         recheck=tuple(
             peer for peer in peers if credentials_changed and peer.connect is not None and peer.cid not in dropped
         ),
-        removed=removed,
-        added=tuple(url for url in dict.fromkeys(new.routes) if url not in old.routes),
+        removed=tuple(removed),
+        added=tuple(url for url in after if url not in before),
     )

@@ -7,31 +7,27 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Final, assert_never
 
 import trio
 
 from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, ResendInterest, SendLine
-from services.shared.cluster.routes.backoff import RETRY_S
-from services.shared.cluster.routes.dialer import DialTarget, RouteDialer, RouteSettings
-from services.shared.cluster.routes.handshake import (
+from services.shared.cluster.links.accept import accept_links
+from services.shared.cluster.links.dial import Link
+from services.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
-    Established,
-    Failed,
-    InboundHandshake,
     check_credentials,
-    duplicate_route,
 )
-from services.shared.cluster.routes.handshake_io import (
-    HANDSHAKE_TIMEOUT_S,
-    HandshakeResult,
-    reject_peer,
+from services.shared.cluster.links.handshake_io import (
+    STEP_TIMEOUT_S,
     run_handshake,
     run_password_check,
-    start_tls,
 )
+from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, ResendInterest, SendLine
+from services.shared.cluster.routes.dialer import DialTarget, HandshakeResult, RouteDialer, RouteSettings, reject_peer
+from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Established, InboundHandshake, duplicate_route
 from services.shared.cluster.routes.local_server import LocalServer
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.peer import Peer
@@ -41,21 +37,14 @@ from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLin
 from services.shared.cluster.routes.reload import diff_routes
 from services.shared.cluster.routes.transport import PeerObserver, RouteTransport
 from services.shared.config.urls.routes import parse_route_url
-from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.pins import UNPINNED_TEXT
+from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 PROBE_TIMEOUT_S: Final = 2.0
 """Time for an existing route to answer a PING after its server opens a duplicate."""
-
-HANDSHAKES_MAX: Final = 256
-"""Maximum concurrent inbound handshakes."""
-
-_AUTH_TIMEOUT: Final = Failed(
-    rejection=Rejection(reason=CloseReason.AUTHENTICATION_TIMEOUT, text=errors.AUTHENTICATION_TIMEOUT),
-    text="authentication timeout",
-)
 
 
 class RouteService:
@@ -82,28 +71,13 @@ class RouteService:
         self._pool_connector = PoolConnector(mesh)
         self.dialer = RouteDialer(mesh, settings, pool_connector=self._pool_connector, register=self._register, log=log)
         self._probed: set[int] = set()
-        self._handshakes = 0
 
     async def run(self, listener: socket.socket) -> None:
         """Accept inbound routes and dial the configured ones until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self.dialer.add_routes(nursery, dict.fromkeys(self._settings.options.routes))
-            while True:
-                await trio.lowlevel.wait_readable(listener)
-                try:
-                    connection, address = listener.accept()
-                except (BlockingIOError, ConnectionAbortedError):
-                    continue
-                except OSError as error:
-                    self._log.error(f"Error accepting a route: {error}; trying again in {RETRY_S} s")
-                    await trio.sleep(RETRY_S)
-                    continue
-                if self._handshakes >= HANDSHAKES_MAX:
-                    connection.close()
-                    continue
-                connection.setblocking(False)
-                nursery.start_soon(self._handle_inbound, connection, address[0].removeprefix("::ffff:"), address[1])
+            await accept_links(listener, self._handle_inbound, kind="route", log=self._log)
 
     # Transport callbacks.
 
@@ -172,57 +146,51 @@ class RouteService:
         self._pool_connector.notify()
         self._update_advertised()
 
+    def _credentials(self) -> Credentials:
+        return Credentials(user=self._settings.options.user, password=self._settings.options.password)
+
     async def _reauthenticate(self, peer: Peer) -> None:
         """Close an inbound route if its credentials are no longer valid."""
-        credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
-        if peer.connect is None or self._settings.layers.cert_auth is not None:
+        credentials = self._credentials()
+        if peer.connect is None or self._settings.tls.cert_auth is not None:
             return
-        authorized = check_credentials(credentials, peer.connect)
-        if isinstance(authorized, CheckPassword):
-            authorized = await run_password_check(authorized)
-        if not authorized and self.mesh.get_connection(peer.cid) is not None:
+        authorized = False
+        with Boundary(self._log, "a route's password check"):
+            check = check_credentials(credentials, peer.connect)
+            authorized = await run_password_check(check) if isinstance(check, CheckPassword) else check
+        # If another reload has changed the credentials meanwhile, it has started a check of its own.
+        if not authorized and credentials == self._credentials() and self.mesh.get_connection(peer.cid) is not None:
             self._log.error(f"{_prefix(peer)} - authentication error")
             self._transport.close(peer.cid, CloseReason.AUTHENTICATION_FAILURE, errors.AUTHORIZATION_VIOLATION)
 
     # Connection setup.
 
-    async def _handle_inbound(self, connection: socket.socket, ip: str, port: int) -> None:
-        credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
-        timeout_ns = self._settings.options.auth_timeout_ns
-        self._handshakes += 1
-        try:
-            with connection:
-                stream = LayeredStream(trio.socket.from_stdlib_socket(connection))
-                failure = await start_tls(stream, self._settings.layers.accept(), self._settings.layers)
-                if failure:
-                    self._log.error(f"{ip}:{port} - {failure}")
-                    return
-                handshake = InboundHandshake(
-                    self.mesh,
-                    expected=credentials,
-                    cert_authorized=self._settings.layers.authorize_certificate(stream.tls),
-                )
-                outcome: HandshakeResult = _AUTH_TIMEOUT
-                with trio.move_on_after(HANDSHAKE_TIMEOUT_S if timeout_ns is None else timeout_ns / 1e9):
-                    outcome = await run_handshake(stream, handshake, self._settings.layers)
-                match outcome:
-                    case Established():
-                        await self._wait_for_outbound_dial(outcome.info.server_id, outcome.key)
-                        self._register(stream, outcome, ip=ip, port=port)
-                    case Failed():
-                        if outcome.rejection.duplicate_of:
-                            self._nursery.start_soon(self._probe, outcome.rejection)
-                        await reject_peer(stream, outcome, f"{ip}:{port}", self._log)
-                    case str():
-                        self._log.debug(f"{ip}:{port} - Route connection lost during handshake: {outcome}")
-                    case _:
-                        assert_never(outcome)
-        finally:
-            self._handshakes -= 1
+    async def _handle_inbound(self, link: Link) -> None:
+        credentials, options = self._credentials(), self._settings.options
+        await self._settings.tls.accept(link.stream)
+        handshake = InboundHandshake(
+            self.mesh, expected=credentials, cert_authorized=self._settings.tls.authorize_certificate(link.stream.tls)
+        )
+        outcome = await run_handshake(
+            link.stream,
+            handshake,
+            timeout_ns=options.auth_timeout_ns,
+            rtt_thresholds_ns=options.compression.rtt_thresholds_ns,
+        )
+        if not isinstance(outcome, Established):
+            if outcome is not None and outcome.rejection.duplicate_of:
+                self._nursery.start_soon(self._probe, outcome.rejection)
+            await reject_peer(link, outcome or AUTH_TIMEOUT, self._log)
+            return
+        await self._wait_for_outbound_dial(outcome.info.server_id, outcome.key)
+        if credentials == self._credentials():
+            self._register(link, outcome)
+        else:  # The peer dials again and is checked against the new credentials.
+            self._log.error(f"{link.address} - a reload has changed the credentials during the handshake")
 
     async def _wait_for_outbound_dial(self, server_id: str, key: RouteKey) -> None:
         """Resolve simultaneous dials; see `Mesh.has_to_wait`."""
-        with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
+        with trio.move_on_after(STEP_TIMEOUT_S):
             while self.mesh.has_to_wait(server_id, key):
                 await self._pool_connector.wait()
 
@@ -241,9 +209,10 @@ class RouteService:
         finally:
             self._probed.discard(peer.cid)
 
-    def _register(
-        self, stream: LayeredStream, established: Established, *, ip: str, port: int, target: DialTarget | None = None
-    ) -> HandshakeResult:
+    def _register(self, link: Link, established: Established, *, target: DialTarget | None = None) -> HandshakeResult:
+        if not self._settings.tls.still_allows(link.stream.tls):
+            self._log.error(f"{link.address} - {UNPINNED_TEXT}")
+            return UNPINNED_TEXT
         if self.mesh.check_duplicate(established.info, established.key) is not None:
             # Another route with this key was established during the handshake.
             return duplicate_route(established.info)
@@ -251,8 +220,8 @@ class RouteService:
         peer = Peer(
             cid=cid,
             info=established.info,
-            ip=ip,
-            port=port,
+            ip=link.ip,
+            port=link.port,
             solicited=target is not None,
             explicit=target is not None and target.explicit,
             key=established.key,
@@ -260,19 +229,26 @@ class RouteService:
             compression=established.compression,
             connect=established.connect,
         )
-        actions = self.mesh.join(peer, dial_mode=target.gossip_mode if target is not None else GOSSIP_DEFAULT)
-        self._log.info(f"{_prefix(peer)} - Route connection created")
-        self._log.debug(f'{_prefix(peer)} - Registering remote route "{established.info.server_id}"')
-        # Update the client INFO first, so it includes the peer by the time the peer sees the route.
-        self._update_advertised()
-        key = self.mesh.account_scope(established.info, established.key)
-        fd, layers = stream.detach(established.rest)
-        self._transport.hand_over(fd, layers, key, peer, headers=established.headers)
-        self._notify_gateways(established.info.server_id)
-        self._apply(actions)
-        self._pool_connector.notify()
-        self.on_routes()
-        return established
+        with Boundary(self._log, "a route handshake", on_failure=partial(self._abort, cid)):
+            actions = self.mesh.join(peer, dial_mode=target.gossip_mode if target is not None else GOSSIP_DEFAULT)
+            self._log.info(f"{_prefix(peer)} - Route connection created")
+            self._log.debug(f'{_prefix(peer)} - Registering remote route "{established.info.server_id}"')
+            # Update the client INFO first, so it includes the peer by the time the peer sees the route.
+            self._update_advertised()
+            key = self.mesh.account_scope(established.info, established.key)
+            fd, layers = link.stream.detach(established.rest)
+            self._transport.hand_over(fd, layers, key, peer, headers=established.headers)
+            self._notify_gateways(established.info.server_id)
+            self._apply(actions)
+            self._pool_connector.notify()
+            self.on_routes()
+            return established
+        return DESCRIPTION
+
+    def _abort(self, cid: int) -> None:
+        """Undo a failed registration, whether or not the engine has got the connection."""
+        self._transport.close(cid, CloseReason.INTERNAL_ERROR)
+        self.on_closed(cid, CloseReason.INTERNAL_ERROR, "")
 
     def _apply(self, actions: list[Action]) -> None:
         for action in actions:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
+
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import Activation, Export, ValidityPeriod
 from services.shared.identity.jwt_validation import get_claim, verify_jwt
@@ -21,7 +23,7 @@ def parse_activation(token: str) -> Activation:
 
 
 def find_activation_problem(
-    activation: Activation | None, *, importer: str, exporter: AccountOptions, export: Export
+    activation: Activation | None, *, importer: str, exporter: str, signing_keys: Set[str], export: Export
 ) -> str:
     """Return why the token does not open the private export, or an empty string if it does.
 
@@ -29,15 +31,19 @@ def find_activation_problem(
     """
     if activation is None:
         return "the export is private and the import has no activation token"
-    if not _is_signed_by(activation, exporter):
+    if not _is_signed_by(activation, exporter, signing_keys):
         return "the activation token is not signed by a current key of the exporting account"
     if is_revoked(export.revocations, importer, issued_s=activation.issued_s):
         return "the activation token is revoked"
     return ""
 
 
-def _is_signed_by(activation: Activation, exporter: AccountOptions) -> bool:
-    if activation.issuer == exporter.name:
-        return activation.issuer_account in ("", exporter.name)
-    keys = () if exporter.claims is None else exporter.claims.signing_keys
-    return activation.issuer_account == exporter.name and any(key.key == activation.issuer for key in keys)
+def list_signing_keys(account: AccountOptions) -> frozenset[str]:
+    """Return the keys, other than its own, that may sign the account's activation tokens."""
+    return frozenset(() if account.claims is None else (key.key for key in account.claims.signing_keys))
+
+
+def _is_signed_by(activation: Activation, exporter: str, signing_keys: Set[str]) -> bool:
+    if activation.issuer == exporter:
+        return activation.issuer_account in ("", exporter)
+    return activation.issuer_account == exporter and activation.issuer in signing_keys

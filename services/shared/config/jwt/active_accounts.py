@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.node import Options
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import decode_unverified, get_claim, get_objects, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
@@ -99,3 +100,9 @@ def find_active_accounts(tokens: Mapping[str, str], requested: Iterable[str]) ->
             active.add(account)
             pending += summarize_account(tokens[account]).imports_from
     return active
+
+
+def accounts_named_by_links(options: Options) -> list[str]:
+    """Return the accounts of leafnode remotes and of dedicated routes, which are needed without any client."""
+    remotes = () if options.leafnodes is None else options.leafnodes.remotes
+    return [*(remote.account for remote in remotes), *(() if options.cluster is None else options.cluster.accounts)]

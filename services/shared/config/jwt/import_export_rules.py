@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 from services.shared.identity.claim_rules import info_errors, subject_errors
-from services.shared.identity.errors import ClaimsError
+from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import get_claim, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.subjects.cover_index import TOO_MANY_LAYOUTS, CoverIndex
 from services.shared.subjects.tokens import covers, has_full_wildcard, has_wildcard, wildcard_count
 from services.shared.wire.quote import quote
 
@@ -19,23 +21,30 @@ _RESPONSE_TYPES: Final = ("", "Singleton", "Stream", "Chunked")
 _REFERENCE: Final = re.compile(r"\$([0-9]{1,9})")
 
 
-class _SubjectSet:
-    """Finds subjects that cover others without comparing every pair of literal subjects."""
+class _Nesting(NamedTuple):
+    wider: str
+    narrower: str
 
-    def __init__(self) -> None:
-        self._all: dict[str, None] = {}
-        self._wildcards: list[str] = []
 
-    def add(self, subject: str) -> Iterator[tuple[str, str]]:
-        """Add a subject, and yield each `(wider, narrower)` pair that it forms with an earlier one."""
-        if subject in self._all:
-            yield subject, subject
-            return
-        yield from ((other, subject) for other in self._wildcards if covers(other, subject))
-        if has_wildcard(subject):
-            yield from ((subject, other) for other in self._all if covers(subject, other))
-            self._wildcards.append(subject)
-        self._all[subject] = None
+def _find_nestings(subjects: Sequence[str], *, what: str) -> list[list[_Nesting]]:
+    """Return for each subject the pairs that it forms with earlier ones, first those in which it is the narrower.
+
+    Raise ClaimsRuleError if the subjects are too complex to compare.
+    """
+    index = CoverIndex(subjects)
+    if index.is_too_complex:
+        raise ClaimsRuleError(f"the {what} have {TOO_MANY_LAYOUTS}")
+    nestings: list[list[_Nesting]] = [[] for _ in subjects]
+    for position, subject in enumerate(subjects):
+        if index.find_equal(subject) != position:
+            nestings[position].append(_Nesting(subject, subject))
+            continue
+        covering = index.find_covering(subject)
+        nestings[position][:0] = (_Nesting(subjects[other], subject) for other in covering if other < position)
+        for other in covering:
+            if other > position:
+                nestings[other].append(_Nesting(subjects[other], subject))
+    return nestings
 
 
 def export_errors(exports: Sequence[Mapping[str, Any]]) -> Iterator[str]:
@@ -43,12 +52,10 @@ def export_errors(exports: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     for export in exports:
         yield from _export_errors(export)
     for kind in (SERVICE, STREAM):
-        subjects = _SubjectSet()
+        subjects = [get_claim(export, "subject", str) for export in exports if get_claim(export, "type", str) == kind]
         overlaps: dict[str, str] = {}
-        for export in exports:
-            if get_claim(export, "type", str) == kind:
-                for wider, narrower in subjects.add(get_claim(export, "subject", str)):
-                    overlaps.setdefault(wider, narrower)
+        for wider, narrower in chain.from_iterable(_find_nestings(subjects, what=f"{kind} exports")):
+            overlaps.setdefault(wider, narrower)
         for wider, narrower in overlaps.items():
             yield f"{kind} export subject {quote(wider)} already exports {quote(narrower)}"
 
@@ -102,19 +109,29 @@ def _position_errors(position: int, subject: str) -> Iterator[str]:
 
 def import_errors(imports: Sequence[Mapping[str, Any]], *, importer: str) -> Iterator[str]:
     """Yield the errors of each import. Service imports from one account must not overlap."""
-    services: dict[str, _SubjectSet] = {}
+    services: dict[str, list[str]] = {}
+    for block in imports:
+        if get_claim(block, "type", str) == SERVICE:
+            services.setdefault(get_claim(block, "account", str), []).append(_service_subject(block))
+    nestings = {
+        account: zip(subjects, _find_nestings(subjects, what=f"service imports from {quote(account)}"), strict=True)
+        for account, subjects in services.items()
+    }
     for block in imports:
         if get_claim(block, "type", str) == SERVICE:
             account = get_claim(block, "account", str)
-            local = ".".join(
-                "*" if _REFERENCE.fullmatch(token) else token
-                for token in get_claim(block, "local_subject", str).split(".")
-            )
-            subject = get_claim(block, "to", str) or local or get_claim(block, "subject", str)
-            for wider, narrower in services.setdefault(account, _SubjectSet()).add(subject):
+            subject, pairs = next(nestings[account])
+            for wider, narrower in pairs:
                 pair = f"{quote(subject)} and {quote(narrower if wider == subject else wider)}"
                 yield f"overlapping subject namespace for {pair} in same account {quote(account)}"
         yield from _import_errors(block, importer=importer)
+
+
+def _service_subject(block: Mapping[str, Any]) -> str:
+    """Return the subject by which the JWT library compares service imports."""
+    tokens = get_claim(block, "local_subject", str).split(".")
+    local = ".".join("*" if _REFERENCE.fullmatch(token) else token for token in tokens)
+    return get_claim(block, "to", str) or local or get_claim(block, "subject", str)
 
 
 def _import_errors(block: Mapping[str, Any], *, importer: str) -> Iterator[str]:

@@ -9,7 +9,12 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from services.shared.config.errors import FileError, ValidationError, describe_os_error
-from services.shared.config.jwt.active_accounts import find_active_accounts, find_exporters, parse_account_jwt
+from services.shared.config.jwt.active_accounts import (
+    accounts_named_by_links,
+    find_active_accounts,
+    find_exporters,
+    parse_account_jwt,
+)
 from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
@@ -46,11 +51,10 @@ def with_pushed_accounts(options: Options, read_stored_jwts: ReadStoredJwts) -> 
         stored = read_stored_jwts(path)
     except OSError as error:
         raise FileError(f"dir needs to point to an accessible directory: {describe_os_error(error, path)}") from error
-    remotes = () if options.leafnodes is None else options.leafnodes.remotes
     # Only a full resolver is authoritative about deleted accounts.
     is_full = operators.directory is not None and not operators.directory.is_cache
     tokens = stored.tokens if is_full else {**stored.active, **stored.tokens}
-    requested = {*stored.active, *known, *find_exporters(known.values()), *(remote.account for remote in remotes)}
+    requested = {*stored.active, *known, *find_exporters(known.values()), *accounts_named_by_links(options)}
     needed = find_active_accounts(tokens, requested)
     for account in _parse_supported(tokens[name] for name in needed):
         if account.claims is None or account.claims.issuer not in operators.issuers:

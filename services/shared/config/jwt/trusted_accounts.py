@@ -7,15 +7,17 @@ exporter can change its JWT at any time.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from services.shared.config.import_validation import find_export, find_invalid_imports
-from services.shared.config.jwt.activations import find_activation_problem
+from services.shared.config.export_index import AccountExports
+from services.shared.config.import_validation import find_invalid_imports
+from services.shared.config.jwt.activations import find_activation_problem, list_signing_keys
 from services.shared.config.jwt.operator_claims import strict_issuers
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
-from services.shared.config.options.imports_exports import Export, Import, InactiveImport, ServiceImport, StreamImport
+from services.shared.config.options.imports_exports import Export, InactiveImport, ServiceImport, StreamImport
 from services.shared.config.options.node import Options
 
 PLACEHOLDER_CLAIMS: Final = AccountClaims(jwt="", issuer="")
@@ -62,6 +64,8 @@ class _Activations:
 
     def __init__(self, known: Mapping[str, AccountOptions]) -> None:
         self._known = known
+        self._exports = AccountExports(known)
+        self._signing_keys = cache(lambda name: list_signing_keys(known[name]))
         self._importers: dict[str, dict[tuple[type, str], list[str]]] = {}
         """By exporting account, then by the export's type and subject."""
 
@@ -98,7 +102,7 @@ class _Activations:
         tokens = {} if importer.claims is None else dict(importer.claims.activations)
         for imported in imports:
             exporter = self._known.get(imported.account)
-            export = None if exporter is None else find_export(_exports(exporter, imported), imported.subject)
+            export = None if exporter is None else self._exports.of_exporter(imported).find(imported.subject)
             if exporter is None:
                 problem = "the exporting account is unknown or invalid"
             elif export is None:
@@ -108,7 +112,11 @@ class _Activations:
                 continue
             elif not (
                 problem := find_activation_problem(
-                    tokens.get(imported), importer=importer.name, exporter=exporter, export=export
+                    tokens.get(imported),
+                    importer=importer.name,
+                    exporter=exporter.name,
+                    signing_keys=self._signing_keys(exporter.name),
+                    export=export,
                 )
             ):
                 by_export = self._importers.setdefault(exporter.name, {})
@@ -116,10 +124,6 @@ class _Activations:
                 yield replace(imported, period=tokens[imported].period)
                 continue
             inactive.append(InactiveImport(imported, problem))
-
-
-def _exports(account: AccountOptions, imported: Import) -> Sequence[Export]:
-    return account.service_exports if isinstance(imported, ServiceImport) else account.stream_exports
 
 
 def _drop_imports(account: AccountOptions, invalid: Sequence[InactiveImport]) -> AccountOptions:

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from services.shared.identity.permissions import Permissions
 
 
+DIAL_TIMEOUT_NS: Final = 4 * SECOND
+"""The time for a TCP connection to another server. It covers a satellite link, and two lost SYN packets elsewhere."""
 ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 """Upper limit on the route ping interval, regardless of configuration."""
 

@@ -38,6 +38,9 @@ class GatewayOptions(Struct, frozen=True, kw_only=True):
     auth_timeout_ns: int | None = None
     connect_retries: int = 0
     connect_backoff: bool = False
+    ping_interval_ns: int = 0
+    ping_max: int = 0
+    """0 inherits from the top level, as it does for the interval."""
     write_deadline_ns: int = 0
     write_timeout: str = "default"
     reject_unknown: bool = False

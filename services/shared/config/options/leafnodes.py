@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from services.shared.config.options.cluster import DIAL_TIMEOUT_NS
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
@@ -56,7 +57,7 @@ class RemoteOptions(Struct, frozen=True, kw_only=True):
     deny_exports: tuple[str, ...] = ()
     no_randomize: bool = False
     first_info_timeout_ns: int = SECOND
-    dial_timeout_ns: int = SECOND
+    dial_timeout_ns: int = DIAL_TIMEOUT_NS
     disabled: bool = False
     migrate_leaders_after_ns: int | None = None
     """`jetstream_cluster_migrate`: stream leaders leave this node once the remote has been down for this long."""
@@ -94,7 +95,10 @@ class LeafnodesOptions(Struct, frozen=True, kw_only=True):
     min_version: str = ""
     isolate: bool = False
     reconnect_ns: int = SECOND
-    dial_timeout_ns: int = SECOND
+    dial_timeout_ns: int = DIAL_TIMEOUT_NS
+    ping_interval_ns: int = 0
+    ping_max: int = 0
+    """0 inherits from the top level, as it does for the interval."""
     write_deadline_ns: int = 0
     write_timeout: str = "default"
     compression: CompressionOptions = CompressionOptions(mode="s2_auto")

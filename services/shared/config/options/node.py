@@ -110,6 +110,8 @@ class Options(Struct, frozen=True, kw_only=True):
     feature_flags: FeatureFlags = FeatureFlags()
     ignored_options: tuple[str, ...] = ()
     """The warnings for tuning options that have no effect."""
+    file_warnings: tuple[str, ...] = ()
+    """The warnings for settings that the file replaces, or that may not mean what they seem to."""
     server_metadata: Mapping[str, str] = MappingProxyType({})
 
     log: LogOptions = LogOptions()

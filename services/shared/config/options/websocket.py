@@ -37,5 +37,7 @@ class WebsocketOptions(Struct, frozen=True, kw_only=True):
     auth_timeout_ns: int | None = None
     headers: Mapping[str, str] = MappingProxyType({})
     ping_interval_ns: int = 0
+    proxy_protocol: bool = False
+    """Separate from the top-level option, because a client that reaches this port directly could forge its address."""
 
     __repr__ = repr_without("password", "token")

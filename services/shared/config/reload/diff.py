@@ -111,9 +111,9 @@ def _check_cluster(old: ClusterOptions | None, options: Options) -> ReloadReject
         return _reject("cluster host", before.host, after.host)
     if before.port != after.port:
         return _reject("cluster port", str(before.port), str(after.port))
-    known = {account.name for account in options.accounts} | {_GLOBAL_ACCOUNT, options.system_account}
+    known = {account.name for account in options.accounts} | {_GLOBAL_ACCOUNT, options.system_account, *before.accounts}
     for name in after.accounts:
-        if name not in known and name not in before.accounts:
+        if name not in known:
             text = f"unable to add account {quote(name)} to the list of dedicated routes: account missing"
             return ReloadRejected(reason=text)
     return None
@@ -460,7 +460,7 @@ def _trusted_proxies(options: Options) -> tuple[str, ...]:
 
 
 def _proxy_lines(old: tuple[str, ...], new: tuple[str, ...]) -> Iterator[str]:
-    for keys, others, change in ((old, new, "removed"), (new, old, "added")):
+    for keys, others, change in ((old, set(new), "removed"), (new, set(old), "added")):
         changed_keys = [quote(key) for key in keys if key not in others]
         if changed_keys:
             yield f"Reloaded: proxies trusted keys [{' '.join(changed_keys)}] were {change}"

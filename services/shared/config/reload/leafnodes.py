@@ -52,10 +52,13 @@ def leafnode_lines(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -
     for name, old_ns, new_ns in (
         ("ReconnectInterval", before.reconnect_ns, after.reconnect_ns),
         ("DialTimeout", before.dial_timeout_ns, after.dial_timeout_ns),
+        ("PingInterval", before.ping_interval_ns, after.ping_interval_ns),
         ("WriteDeadline", before.write_deadline_ns, after.write_deadline_ns),
     ):
         if old_ns != new_ns:
             yield f"Reloaded: LeafNode {name} value is: {format_go_duration(new_ns)}"
+    if before.ping_max != after.ping_max:
+        yield f"Reloaded: LeafNode MaxPingsOut value is: {after.ping_max}"
     if before.write_timeout != after.write_timeout:
         yield f"Reloaded: LeafNode WriteTimeout value is: {after.write_timeout}"
     if before.tls != after.tls:

@@ -46,13 +46,13 @@ def parse_accounts(entry: Entry) -> tuple[AccountOptions, ...]:
 
 
 def _parse_name_list(elements: list[Value]) -> tuple[AccountOptions, ...]:
-    names: list[str] = []
+    names: dict[str, None] = {}
     for element in elements:
         name = as_string(element)
         _check_name(name, at=element.at)
         if name in names:
             raise OptionError(f"Duplicate Account Entry: {name}", at=element.at)
-        names.append(name)
+        names[name] = None
     return tuple(AccountOptions(name=name) for name in names)
 
 

@@ -60,7 +60,7 @@ def _name(entry: Entry) -> str:
 
 
 def _routes(entry: Entry) -> tuple[str, ...]:
-    routes: list[str] = []
+    routes: dict[str, None] = {}
     for element in as_list(entry.value):
         text = as_string(element)
         try:
@@ -70,7 +70,7 @@ def _routes(entry: Entry) -> tuple[str, ...]:
         if text in routes:
             entry.context.diagnostics.warn(redact_route_url(text), "Duplicate route entry detected", at=element.at)
             continue
-        routes.append(text)
+        routes[text] = None
     return tuple(routes)
 
 

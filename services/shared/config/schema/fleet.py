@@ -80,7 +80,7 @@ def _link_address(entry: Entry) -> LinkAddress:
     text = string(entry)
     if text.startswith("unix:"):
         path = text.removeprefix("unix:")
-        if not 0 < len(path.encode()) <= SOCKET_PATH_BYTES_MAX:
+        if not 0 < len(path.encode(errors="surrogateescape")) <= SOCKET_PATH_BYTES_MAX:
             raise entry.error(f"{entry.key} must be a socket path of 1 to {SOCKET_PATH_BYTES_MAX} bytes")
         return LinkAddress(path=path)
     with suppress(ValueError):

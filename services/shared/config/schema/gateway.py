@@ -92,13 +92,13 @@ def _url(entry: Entry) -> tuple[str, ...]:
 
 
 def _urls(entry: Entry) -> tuple[str, ...]:
-    urls: list[str] = []
+    urls: dict[str, None] = {}
     for element in as_list(entry.value):
         text = _check_url(element)
         if text in urls:
             entry.context.diagnostics.warn(redact_route_url(text), "Duplicate gateway entry detected", at=element.at)
             continue
-        urls.append(text)
+        urls[text] = None
     return tuple(urls)
 
 
@@ -120,6 +120,8 @@ _RULES: Final = table(
     ("authorization", "*", _authorization),
     ("connect_retries", "connect_retries", _retries),
     ("connect_backoff", "connect_backoff", boolean),
+    ("ping_interval", "ping_interval_ns", duration),
+    ("ping_max", "ping_max", integer),
     ("write_deadline", "write_deadline_ns", duration),
     ("write_timeout", "write_timeout", write_timeout),
     ("reject_unknown reject_unknown_cluster", "reject_unknown", boolean),

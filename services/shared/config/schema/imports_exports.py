@@ -26,6 +26,7 @@ from services.shared.config.schema.rules import (
     as_list,
     as_string,
     boolean,
+    by_lower_case_key,
     go_type,
     integer,
     read_block,
@@ -207,7 +208,7 @@ def _latency(entry: Entry) -> ServiceLatency:
         return ServiceLatency(results=data)
     if not isinstance(data, dict):
         raise entry.error(f"Expected latency entry to be a map/struct or string, got {go_type(data)}")
-    values = _values(data)
+    values = by_lower_case_key(entry)
     sampling = _sampling(values["sampling"]) if "sampling" in values else 100
     subject = values.get("subject")
     if subject is None:
@@ -253,6 +254,11 @@ def _source(entry: Entry) -> tuple[str, str]:
     return str(account), str(subject)
 
 
+def _token_position(entry: Entry) -> int:
+    """As in nats-server, where the position is unsigned, a negative one lies beyond every subject."""
+    return integer(entry) % (1 << 64)
+
+
 _RESPONSE_DIRECTIVES: Final = frozenset(
     ["response", "response_type", "threshold", "response_threshold", "response_max_time", "response_time"]
 )
@@ -260,7 +266,7 @@ _EXPORT_RULES: Final = table(
     ("stream", "stream", _export_subject),
     ("service", "service", _export_subject),
     ("accounts", "accounts", _accounts),
-    ("account_token_position", "account_token_position", integer),
+    ("account_token_position", "account_token_position", _token_position),
     ("response response_type", "response_type", _response_type),
     ("latency", "latency", _latency),
     ("allow_trace", "allow_trace", boolean),

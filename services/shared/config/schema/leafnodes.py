@@ -40,11 +40,11 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.config.syntax.parser import Value
-from services.shared.config.units import SECOND
+from services.shared.config.units import seconds_to_ns
 from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
 from services.shared.wire.quote import quote
 
-_VERSION: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)(-.*)?")
+_VERSION: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})(-.*)?")
 _OLDEST_MIN_VERSION: Final = (2, 8, 0)
 
 
@@ -109,17 +109,17 @@ def _nkey(entry: Entry) -> str:
 
 
 def _users(entry: Entry) -> tuple[LeafUserOptions, ...]:
-    users: list[LeafUserOptions] = []
+    users: dict[str, LeafUserOptions] = {}
     if not isinstance(entry.value.data, list):
         raise entry.error(f"Expected users field to be an array, got {format_value(entry.value.data)}")
     for element in entry.value.data:
         user = apply_fields(LeafUserOptions(), read_block(as_map(element), _USER_RULES, entry.context))
         if not user.user:
             raise OptionError("leafnode authorization user requires a username", at=element.at)
-        if user.user in {known.user for known in users}:
+        if user.user in users:
             raise OptionError(f"duplicate user {quote(user.user)} detected in leafnode authorization", at=element.at)
-        users.append(user)
-    return tuple(users)
+        users[user.user] = user
+    return tuple(users.values())
 
 
 def _timeout(entry: Entry) -> int:
@@ -222,7 +222,7 @@ def _proxy_timeout(entry: Entry) -> int:
     if not isinstance(entry.value.data, str):
         diagnostics, message = entry.context.diagnostics, "proxy timeout should be converted to a duration"
         diagnostics.warn("proxy timeout", message, at=entry.value.at)
-        return integer(entry) * SECOND
+        return seconds_to_ns(integer(entry))
     return duration(entry)
 
 
@@ -233,14 +233,14 @@ def _urls(entry: Entry) -> tuple[str, ...]:
         raise entry.error(
             f"Expected remote leafnode url to be an array or string, got {format_value(entry.value.data)}"
         )
-    urls: list[str] = []
+    urls: dict[str, None] = {}
     for element in entry.value.data:
         url = _check_url(element)
         if url in urls:
             warning = "Duplicate leafnode entry detected"
             entry.context.diagnostics.warn(redact_leaf_url(url), warning, at=element.at)
             continue
-        urls.append(url)
+        urls[url] = None
     return tuple(urls)
 
 
@@ -281,6 +281,8 @@ _RULES: Final = table(
     ("isolate_leafnode_interest isolate", "isolate", boolean),
     ("reconnect reconnect_delay reconnect_interval", "reconnect_ns", duration),
     ("dial_timeout", "dial_timeout_ns", duration),
+    ("ping_interval", "ping_interval_ns", duration),
+    ("ping_max", "ping_max", integer),
     ("write_deadline", "write_deadline_ns", duration),
     ("write_timeout", "write_timeout", write_timeout),
     ("compression", "compression", _compression),

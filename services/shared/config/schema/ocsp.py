@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, OcspPeerOptions
 from services.shared.config.schema.rules import Entry, as_string, boolean, go_type, read_block, string, table
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns
+from services.shared.config.units import SECOND, DurationError, parse_duration_ns, seconds_to_ns
 from services.shared.wire.quote import quote
 
 _MODES: Final = ("auto", "always", "must", "never")
@@ -82,7 +82,7 @@ def _directory(entry: Entry) -> str:
 def _duration_ns(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int | float) and not isinstance(data, bool):
-        return round(data * SECOND)
+        return seconds_to_ns(data)
     try:
         return parse_duration_ns(string(entry))
     except DurationError as error:

@@ -11,7 +11,7 @@ from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.config.nested_fields import Fields
 from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.schema.rules import Entry, go_type
+from services.shared.config.schema.rules import Entry, go_type, warn_replaced
 from services.shared.config.syntax.parser import Value
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
@@ -64,7 +64,10 @@ def parse_trusted_keys(entry: Entry) -> tuple[str, ...]:
 def parse_resolver(entry: Entry) -> Fields:
     data = entry.value.data
     if isinstance(data, dict):
-        kind = next((value.data for key, value in data.items() if key.lower() == "type"), "")
+        kinds = [Entry(key, value, entry.context) for key, value in data.items() if key.lower() == "type"]
+        for other in kinds[1:]:
+            warn_replaced(kinds[0], other.value)
+        kind = kinds[0].value.data if kinds else ""
         data = kind if isinstance(kind, str) else ""
         if data.lower() == "full":
             from services.shared.config.schema.resolver import parse_full_resolver

@@ -6,8 +6,8 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.schema.rules import Entry, format_value, go_type, integer, read_block, table
-from services.shared.config.syntax.parser import Value
+from services.shared.config.schema.rules import Entry, format_value, go_type, integer, read_block, table, warn_replaced
+from services.shared.config.syntax.parser import ConfigMap, Value
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.identity.permissions import (
     RESPONSES_EXPIRES_NS_DEFAULT,
@@ -16,6 +16,7 @@ from services.shared.identity.permissions import (
     ResponsePermission,
     SubjectPermission,
 )
+from services.shared.subjects.permission_entries import find_entry_error
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
@@ -51,6 +52,7 @@ def _direction(entry: Entry, *, queues: bool) -> SubjectPermission | None:
     if not isinstance(data, dict):
         return SubjectPermission(allow=_subjects(entry.value, queues=queues))
     lists: dict[str, tuple[str, ...]] = {}
+    origins: ConfigMap = {}
     for key, value in data.items():
         name = key.lower()
         if name not in ("allow", "deny"):
@@ -60,7 +62,9 @@ def _direction(entry: Entry, *, queues: bool) -> SubjectPermission | None:
                 f"Unknown field name {quote(key)} parsing subject permissions, only 'allow' or 'deny' are permitted",
                 at=value.at,
             )
-        lists[name] = _subjects(value, queues=queues)
+        if name in origins:
+            warn_replaced(Entry(key, value, entry.context), origins[name])
+        lists[name], origins[name] = _subjects(value, queues=queues), value
     if not lists:
         return None
     return SubjectPermission(allow=lists.get("allow"), deny=lists.get("deny", ()))
@@ -85,14 +89,11 @@ def _element(element: Value, array: Value, *, queues: bool) -> str:
 
 
 def _subject(text: str, value: Value, *, queues: bool) -> str:
-    if is_valid_subject(text):
-        return text
-    parts = text.split()
-    if not queues or len(parts) != 2:
-        raise OptionError(f"subject {quote(text)} is not a valid subject", at=value.at)
-    if not is_valid_subject(parts[0]):
-        raise OptionError(f"subject {quote(parts[0])} is not a valid subject", at=value.at)
-    return " ".join(parts)
+    if queues and not is_valid_subject(text) and len(parts := text.split()) == 2:
+        text = " ".join(parts)
+    if (error := find_entry_error(text, queues=queues)) is not None:
+        raise OptionError(error, at=value.at)
+    return text
 
 
 def _responses(entry: Entry) -> ResponsePermission | None:

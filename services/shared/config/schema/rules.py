@@ -14,7 +14,15 @@ from services.shared.config.errors import Diagnostics, OptionError, Position
 from services.shared.config.nested_fields import Fields
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value
-from services.shared.config.units import INT32_MAX, SECOND, DurationError, format_float, parse_duration_ns
+from services.shared.config.syntax.repeats import describe_replacement, is_same_data
+from services.shared.config.units import (
+    INT32_MAX,
+    SECOND,
+    DurationError,
+    format_float,
+    parse_duration_ns,
+    seconds_to_ns,
+)
 from services.shared.config.urls.host_port import split_host_port
 from services.shared.wire.quote import quote
 
@@ -34,6 +42,7 @@ class SchemaContext:
         self.single_identity = ""  # "single user/pass" or "token", if the authorization block sets one.
         self.store_dir_seen = False
         self.ignored_options: list[str] = []
+        self.replacements: list[str] = []  # Warnings about options that another spelling or option overrides.
 
 
 class Entry(NamedTuple):
@@ -78,6 +87,7 @@ def read_block(
 ) -> Fields:
     """Convert a block to fields. Invalid entries are reported and omitted."""
     fields: Fields = {}
+    origins: dict[str, Entry] = {}
     for key, value in block.items():
         entry = Entry(key, value, context)
         rule = rules.get(key.lower())
@@ -89,11 +99,38 @@ def read_block(
         except OptionError as error:
             context.diagnostics.add_error(error.message, at=error.at)
             continue
-        if rule.field == _MULTIPLE_FIELDS and isinstance(converted, dict):
-            fields.update(converted)
-        else:
-            fields[rule.field] = converted
+        settings = (
+            converted if rule.field == _MULTIPLE_FIELDS and isinstance(converted, dict) else {rule.field: converted}
+        )
+        for field, setting in settings.items():
+            origin = origins.get(field)
+            if origin is not None and fields[field] != setting and _states(origin, fields[field], rules):
+                warn_replaced(entry, origin.value)
+            fields[field], origins[field] = setting, entry
     return fields
+
+
+def _states(entry: Entry, setting: object, rules: Table) -> bool:
+    """Return whether the entry asks for a setting. `listen: 4222` also sets the host, but only to its default."""
+    if rules[entry.key.lower()].field != _MULTIPLE_FIELDS or isinstance(entry.value.data, dict):
+        return True
+    return bool(setting) and not (isinstance(setting, str) and isinstance(entry.value.data, int))
+
+
+def warn_replaced(entry: Entry, replaced: Value) -> None:
+    """Warn that `entry` overrides a value with another key, unless that is a variable or the same."""
+    if not replaced.referenced and not is_same_data(replaced.data, entry.value.data):
+        entry.context.replacements.append(describe_replacement(entry.key, entry.value, replaced))
+
+
+def by_lower_case_key(entry: Entry) -> ConfigMap:
+    """Return the entries of a block that has no table, and warn about keys that differ only in letter case."""
+    values: ConfigMap = {}
+    for key, value in as_map(entry.value).items():
+        if key.lower() in values:
+            warn_replaced(Entry(key, value, entry.context), values[key.lower()])
+        values[key.lower()] = value
+    return values
 
 
 # Go type names and formatting, for error messages.
@@ -147,6 +184,8 @@ def as_string(value: Value) -> str:
 def as_integer(value: Value) -> int:
     if isinstance(value.data, int) and not isinstance(value.data, bool):
         return value.data
+    if isinstance(value.data, float):
+        raise OptionError(f"expected a whole number of at most 64 bits, got {value.data!r}", at=value.at)
     raise wrong_type(value, "int64")
 
 
@@ -197,7 +236,7 @@ def duration(entry: Entry) -> int:
         except DurationError as error:
             raise entry.error(f"error parsing {name}: {error}") from None
     entry.context.diagnostics.warn(name, f"{name} should be converted to a duration", at=value.at)
-    return as_integer(value) * SECOND
+    return seconds_to_ns(as_integer(value))
 
 
 def write_timeout(entry: Entry) -> str:
@@ -253,7 +292,7 @@ def seconds_or_duration(entry: Entry, *, block_name: str) -> int:
         except DurationError as error:
             raise entry.error(f"error parsing {block_name} config, 'timeout' {error}") from None
     if isinstance(data, int | float) and not isinstance(data, bool):
-        return round(data * SECOND)
+        return seconds_to_ns(data)
     raise entry.error(f"error parsing {block_name} config, 'timeout' wrong type")
 
 

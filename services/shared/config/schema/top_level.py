@@ -59,7 +59,9 @@ def build_options(
         diagnostics.warn_empty(file)
     context = SchemaContext(diagnostics=diagnostics, read_file=read_file)
     fields = read_block(config, _RULES, context)
-    options = apply_fields(base, fields | {"ignored_options": tuple(dict.fromkeys(context.ignored_options))})
+    fields["ignored_options"] = tuple(dict.fromkeys(context.ignored_options))
+    fields["file_warnings"] = tuple(dict.fromkeys((*base.file_warnings, *context.replacements)))
+    options = apply_fields(base, fields)
     if options.operators.enabled:
         from services.shared.config.jwt.operator_claims import with_operator_defaults
         from services.shared.config.jwt.pushed_accounts import with_pushed_accounts

@@ -20,7 +20,7 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.schema.tls import parse_tls
 from services.shared.config.syntax.parser import Value
-from services.shared.config.units import SECOND, DurationError, parse_duration_ns
+from services.shared.config.units import DurationError, parse_duration_ns, seconds_to_ns
 
 
 def parse_websocket(entry: Entry) -> WebsocketOptions:
@@ -51,7 +51,7 @@ def _origin(element: Value) -> str:
 def _handshake_timeout(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
-        return data * SECOND
+        return seconds_to_ns(data)
     if not isinstance(data, str):
         raise entry.error(f"error parsing handshake timeout: unsupported type {go_type(data)}")
     try:
@@ -89,5 +89,6 @@ _RULES: Final = table(
     ("token_cookie", "token_cookie", string),
     ("authorization authentication", "*", authorization),
     ("headers", "*", _headers),
+    ("proxy_protocol", "proxy_protocol", boolean),
     ("ping_interval", "ping_interval_ns", duration),
 )

@@ -20,11 +20,14 @@ class TokenKind(Enum):
     """The type of a token."""
 
     KEY = "key"
+    ESCAPED_KEY = "escaped key"  # A JSON key that had an escape.
     STRING = "string"
     BOOLEAN = "boolean"
     INTEGER = "integer"
     FLOAT = "float"
     DATE = "date"
+    JSON_NULL = "JSON null"
+    BARE_NULL = "bare null"  # An unquoted `null` in nats.conf, where it is text.
     VARIABLE = "variable"
     INCLUDE = "include"
     MAP_START = "map start"
@@ -46,8 +49,9 @@ class Token(NamedTuple):
 class Cursor:
     """A forward-only read position. `pos` may be set directly if no newline is skipped."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, has_json_escapes: bool = True) -> None:
         self.text = text
+        self.has_json_escapes = has_json_escapes
         self.length = len(text)
         self.pos = 0
         self.is_ascii = text.isascii()

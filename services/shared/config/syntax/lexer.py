@@ -50,8 +50,8 @@ class _Context(Enum):
 class Lexer:
     """A state machine lexer. Each state reads at most one token and sets the next state."""
 
-    def __init__(self, text: str) -> None:
-        self._cursor = Cursor(text)
+    def __init__(self, text: str, *, has_json_escapes: bool = True) -> None:
+        self._cursor = Cursor(text, has_json_escapes=has_json_escapes)
         self._contexts: list[_Context] = [_Context.TOP]
         self._state: Callable[[], Token | None] = self._pair_start
 

@@ -2,23 +2,46 @@
 
 Errors match nats-server's messages. Each value records its source position; for a map entry, that is the position of
 the key. `VALUES_MAX` prevents exponential growth through variable expansion.
+
+A file that is one JSON object is read as JSON, in which `null` leaves an option unset.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
+from itertools import count
 from typing import Final
 
-from services.shared.config.errors import ConfigError, ParseError, Position
+from services.shared.config.errors import ConfigError, NullSecretError, ParseError, Position
 from services.shared.config.syntax.cursor import Token, TokenKind
 from services.shared.config.syntax.includes import IncludeStack, ReadFile, read_text, resolve
 from services.shared.config.syntax.lexer import Lexer
 from services.shared.config.units import parse_integer
+from services.shared.wire.quote import quote
 
 VALUES_MAX: Final = 5_000_000
 _BCRYPT: Final = "2a$"
 _ENVIRONMENT_KEY: Final = "pk"
 _TRUE: Final = frozenset(("true", "on", "yes"))
+_EXACT_FLOAT_MAX: Final = 2**53
+_STARTS_LIKE_JSON = re.compile(r'[ \t\r\n]*\{[ \t\r\n]*"')
+_JSON_ESCAPE = re.compile(r"\\(?:u[0-9a-fA-F]{4}|/)")
+
+# nats-server reads a null as the text "null". For these keys, reading it as unset instead would admit more clients or
+# lose track of stored data, and is more likely a missing secret than a choice.
+_NEVER_NULL: Final = frozenset(
+    " ".join(
+        (
+            "user username password pass token client_token jwt_cookie user_cookie pass_cookie token_cookie",
+            "publish pub import subscribe sub export allow resolver_pinned_accounts account local ca_file",
+            "allowed_origins allowed_origin allow_origins allow_origin origins origin",
+            "store_dir storedir store data_dir name domain js_domain",
+            "key ek encryption_key prev_key prev_ek prev_encryption_key",
+        )
+    ).split()
+)
+_LOGIN_SECRETS: Final = frozenset(("password", "pass", "token", "client_token"))
 
 
 class Date:
@@ -35,26 +58,62 @@ Data = bool | int | float | str | Date | list["Value"] | ConfigMap
 
 
 class Value:
-    """A value and its source position. `referenced` is set if it was used as a variable."""
+    """A value and its source position. `referenced` is set if it was used as a variable.
 
-    __slots__ = ("at", "data", "referenced", "size")
+    In a map, `replaced` holds the earlier values of the same key, and `order` increases from one definition to the next.
+    """
+
+    __slots__ = ("at", "data", "order", "referenced", "replaced", "size")
 
     def __init__(self, data: Data, *, at: Position, size: int = 1) -> None:
         self.data = data
         self.at = at
         self.size = size
         self.referenced = False
+        self.replaced: list[Value] | None = None
+        self.order = 0
 
 
-def parse(text: str, *, file: str, environ: Mapping[str, str], read_file: ReadFile) -> ConfigMap:
-    """Parse `text`, the content of `file`. Raise ParseError or FileError on failure."""
-    return _Parser(file=file, session=_Session(environ, read_file, IncludeStack(file))).run(text)
+class ParseNotes:
+    """What the parser noticed, also if it then failed. `has_json` is set if any file was read as JSON."""
+
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+        self.has_json = False
+
+
+def parse(
+    text: str,
+    *,
+    file: str,
+    environ: Mapping[str, str],
+    read_file: ReadFile,
+    notes: ParseNotes | None = None,
+    as_nats_server: bool = False,
+) -> ConfigMap:
+    """Parse `text`, the content of `file`. Raise ParseError or FileError on failure.
+
+    `as_nats_server` turns off everything that was added for JSON.
+    """
+    session = _Session(environ, read_file, IncludeStack(file), notes or ParseNotes(), as_nats_server=as_nats_server)
+    return _Parser(file=file, session=session).run(text)
 
 
 class _Session:
     """State shared while parsing a file, its includes and its environment variables."""
 
-    def __init__(self, environ: Mapping[str, str], read_file: ReadFile, includes: IncludeStack) -> None:
+    def __init__(
+        self,
+        environ: Mapping[str, str],
+        read_file: ReadFile,
+        includes: IncludeStack,
+        notes: ParseNotes,
+        *,
+        as_nats_server: bool,
+    ) -> None:
+        self.notes = notes
+        self.as_nats_server = as_nats_server
+        self.order = count(1)
         self.environ = environ
         self.read_file = read_file
         self.includes = includes
@@ -64,11 +123,12 @@ class _Session:
 class _Frame:
     """An unclosed map or array. `key` is the key whose value comes next."""
 
-    __slots__ = ("data", "key", "key_at", "size")
+    __slots__ = ("data", "is_key_escaped", "key", "key_at", "size")
 
     def __init__(self, data: list[Value] | ConfigMap) -> None:
         self.data = data
         self.key = ""
+        self.is_key_escaped = False
         self.key_at = Position("", 0, 0)
         self.size = 1
 
@@ -82,7 +142,7 @@ class _Parser:
 
     def run(self, text: str) -> ConfigMap:
         previous: Token | None = None
-        for token in Lexer(text).tokens():
+        for token in self._tokens(text):
             if token.kind is TokenKind.END:
                 # Tolerate a stray trailing `}`, which some generated files have.
                 if previous is not None and previous.kind is TokenKind.KEY and previous.text != "}":
@@ -92,18 +152,40 @@ class _Parser:
             previous = token
         return self._root
 
+    def _tokens(self, text: str) -> Iterator[Token]:
+        session = self._session
+        if not session.as_nats_server and _STARTS_LIKE_JSON.match(text):
+            from services.shared.config.syntax.json_lexer import (  # Lazy import: rarely used.
+                is_json_object,
+                json_tokens,
+            )
+
+            if is_json_object(text):
+                session.notes.has_json = True
+                return json_tokens(text)
+        return Lexer(text, has_json_escapes=not session.as_nats_server).tokens()
+
     def _handle_token(self, token: Token) -> None:
         frame = self._frames[-1]
         match token.kind:
-            case TokenKind.KEY:
-                frame.key = token.text
-                frame.key_at = self._position(token)
+            case TokenKind.KEY | TokenKind.ESCAPED_KEY:
+                self._key(token)
+            case TokenKind.JSON_NULL:
+                self._check_null(token)
+            case TokenKind.BARE_NULL:
+                self._warn(
+                    token, "an unquoted null is read as text; remove the option to leave it unset, or add quotes"
+                )
+                self._add_value(Value(token.text, at=self._position(token)))
+            case TokenKind.FLOAT if not self._session.as_nats_server:
+                self._add_value(Value(_whole_as_integer(_parse_float(token.text)), at=self._position(token)))
             case TokenKind.MAP_START:
                 self._frames.append(_Frame({}))
             case TokenKind.ARRAY_START:
                 self._frames.append(_Frame([]))
             case TokenKind.MAP_END | TokenKind.ARRAY_END:
                 self._frames.pop()
+                self._check_account_name(frame)
                 self._add_value(Value(frame.data, at=self._position(token), size=frame.size))
             case TokenKind.INCLUDE:
                 self._include(token)
@@ -111,6 +193,34 @@ class _Parser:
                 self._add_value(self._variable(token))
             case _:
                 self._add_value(Value(_scalar(token), at=self._position(token)))
+
+    def _key(self, token: Token) -> None:
+        frame = self._frames[-1]
+        frame.key, frame.key_at = token.text, self._position(token)
+        frame.is_key_escaped = token.kind is TokenKind.ESCAPED_KEY
+        if not frame.is_key_escaped and _JSON_ESCAPE.search(token.text):
+            self._warn(token, "the escape in this key is not decoded; write the character itself")
+
+    def _check_null(self, token: Token) -> None:
+        """Reject a JSON null that cannot simply be left out."""
+        frame = self._frames[-1]
+        if isinstance(frame.data, list):
+            raise ParseError(f"{self._position(token)}: an array cannot contain null")
+        if frame.key.lower() in _NEVER_NULL:
+            kind = NullSecretError if frame.key.lower() in _LOGIN_SECRETS else ParseError
+            raise kind(f"{frame.key_at}: {quote(frame.key)} is null; give it a value, or leave the key out")
+
+    def _check_account_name(self, block: _Frame) -> None:
+        """Streams are stored under their account's name, in which nats-server and earlier releases keep the escapes."""
+        parent = self._frames[-1]
+        if parent.is_key_escaped and isinstance(block.data, dict) and "jetstream" in map(str.lower, block.data):
+            raise ParseError(
+                f"{parent.key_at}: the name of an account with JetStream must be written without escapes, "
+                f"as {quote(parent.key)}"
+            )
+
+    def _warn(self, token: Token, text: str) -> None:
+        self._session.notes.warnings.append(f"{self._position(token)}: {text}")
 
     def _position(self, token: Token) -> Position:
         return Position(self._file, token.line, token.column)
@@ -124,6 +234,11 @@ class _Parser:
             frame.data.append(value)
         else:
             value.at = frame.key_at
+            value.order = value.order or next(self._session.order)  # An included value already has its place.
+            if (previous := frame.data.get(frame.key)) is not None:
+                replaced, previous.replaced = previous.replaced or [], None
+                replaced += (previous, *(value.replaced or ()))
+                value.replaced = replaced
             frame.data[frame.key] = value
 
     def _variable(self, token: Token) -> Value:
@@ -201,6 +316,11 @@ def _parse_float(text: str) -> float:
     if value in (float("inf"), float("-inf")):
         raise ParseError(f"float '{text}' is out of the range")
     return value
+
+
+def _whole_as_integer(number: float) -> int | float:
+    """Return `2097152.0` as an integer, if that leaves the digest unchanged."""
+    return int(number) if number.is_integer() and abs(number) < _EXACT_FLOAT_MAX and str(number) != "-0.0" else number
 
 
 def _parse_date(text: str) -> Date:

@@ -1,13 +1,13 @@
 """Lexing of scalars: strings, booleans, numbers, dates and variables.
 
 The first character determines the type. A value that starts with a digit is read as a number or date, and falls back to
-a string if it is neither.
+a string if it is neither. Double-quoted strings also have the escapes of JSON, which nats-server rejects.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind, byte_length
 
@@ -16,12 +16,19 @@ _QUOTED = re.compile(r'[^"\\]*')
 _BLOCK_END = re.compile(r"\n\)(?=\r?\n|\r?\Z)")
 _DIGITS = re.compile(r"\d+")
 _SUFFIX = re.compile(r"[kKmMgGtTpPeE][bBiI]*")
+_UNICODE_ESCAPE = re.compile(r"u(?:([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})|([0-9a-fA-F]{4}))")
 _ADDRESS = re.compile(r"[\d.:\-]*")
 
 _DATE_AFTER_YEAR: Final = "00-00T00:00:00Z"
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
+_JSON_ESCAPES: Final = {"/": "/", "b": "\b", "f": "\f"}
 _BOOLEANS: Final = frozenset(("true", "false", "on", "off", "yes", "no"))
 _ENDS_NUMBER: Final = frozenset("\n\r};, \t")
+
+
+class _Escape(NamedTuple):
+    text: str
+    end: int
 
 
 def read_scalar(cursor: Cursor) -> Token:
@@ -66,7 +73,7 @@ def _quoted_string(cursor: Cursor, start: int) -> Token:
             raise cursor.error("Unexpected EOF.")
         if cursor.text[end] == '"':
             break
-        decoded, pos = _escape(cursor, end + 1)
+        decoded, pos = _json_escape(cursor, end + 1) or _escape(cursor, end + 1)
         parts.append(decoded)
     token = cursor.slice_token(TokenKind.STRING, _join(parts), start=start, end=end)
     cursor.pos = end + 1
@@ -93,16 +100,39 @@ def _bare_string(cursor: Cursor, start: int, *, read: int) -> Token:
         return token
     if not escaped and text.lower() in _BOOLEANS:
         return cursor.slice_token(TokenKind.BOOLEAN, text, start=start, end=end)
+    if not escaped and text == "null":
+        return cursor.slice_token(TokenKind.BARE_NULL, text, start=start, end=end)
     if not escaped and text.startswith("$"):
         return cursor.slice_token(TokenKind.VARIABLE, text[1:], start=start, end=end)
     return cursor.slice_token(TokenKind.STRING, text, start=start, end=end)
 
 
-def _escape(cursor: Cursor, pos: int) -> tuple[str, int]:
-    """Decode the escape after a backslash and return it with the next position. Bytes above 0x7f become surrogates."""
+def _json_escape(cursor: Cursor, pos: int) -> _Escape | None:
+    """Decode the escape after a backslash if only JSON has it."""
+    char = cursor.text[pos : pos + 1]
+    if not cursor.has_json_escapes:
+        return None
+    if char != "u":
+        return _Escape(_JSON_ESCAPES[char], pos + 1) if char in _JSON_ESCAPES else None
+    match = _UNICODE_ESCAPE.match(cursor.text, pos)
+    if match is None:
+        cursor.advance(pos)
+        raise cursor.error("Expected four hexadecimal digits after '\\u'. Write a backslash as '\\\\'.")
+    if match[0] == "u0000":
+        cursor.advance(pos)
+        raise cursor.error("A string cannot contain the NUL character '\\u0000'.")
+    try:
+        return _Escape(bytes.fromhex("".join(match.groups(""))).decode("utf-16-be"), match.end())
+    except UnicodeDecodeError:
+        cursor.advance(pos)
+        raise cursor.error("A '\\u' escape is half of a surrogate pair, which is not a character.") from None
+
+
+def _escape(cursor: Cursor, pos: int) -> _Escape:
+    """Decode the escape after a backslash. Bytes above 0x7f become surrogates."""
     char = cursor.text[pos : pos + 1] or END_OF_TEXT
     if char in _ESCAPES:
-        return _ESCAPES[char], pos + 1
+        return _Escape(_ESCAPES[char], pos + 1)
     cursor.advance(pos)
     if char != "x":
         raise cursor.error_at(
@@ -120,7 +150,7 @@ def _escape(cursor: Cursor, pos: int) -> tuple[str, int]:
         code = int(digits, 16)
     except ValueError:
         raise cursor.error(f"Expected two hexadecimal digits after '\\x', but got '{digits}'") from None
-    return (chr(code) if code < 0x80 else chr(0xDC00 + code)), end
+    return _Escape(chr(code) if code < 0x80 else chr(0xDC00 + code), end)
 
 
 def _block(cursor: Cursor, start: int) -> Token:

@@ -18,3 +18,8 @@ def split_host_port(text: str) -> tuple[str, str] | None:
     elif ":" in host:
         return None
     return None if set("[]") & set(host) else (host, port)
+
+
+def join_host_port(host: str, port: int) -> str:
+    """Format `host:port`, bracketing an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

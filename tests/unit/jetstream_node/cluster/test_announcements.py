@@ -35,6 +35,12 @@ def test_malformed_announcement_is_ignored(changed: dict[str, object]) -> None:
     assert decode_announcement(b"[") is None
 
 
+@pytest.mark.parametrize("name", ["number", "life", "start", "memory_bytes", "follows", "leader", "meta_id"])
+@pytest.mark.parametrize("value", [-1, 1 << 64])
+def test_announcement_with_a_number_out_of_range_is_ignored(name: str, value: int) -> None:
+    assert decode_announcement(json.dumps(json.loads(ONE.encode()) | {name: value}).encode()) is None
+
+
 def test_silent_or_lost_peer_is_offline() -> None:
     roster = Roster(ONE)
     assert roster.update(OTHER, 0)

@@ -7,7 +7,7 @@ from itertools import combinations_with_replacement, permutations, product
 import pytest
 
 from services.jetstream_node.consumers.filter_tree import FilterTree
-from services.jetstream_node.consumers.filters import any_overlap, has_redundant_filter
+from services.jetstream_node.consumers.filters import has_redundant_filter
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 
@@ -24,7 +24,6 @@ def test_all_small_sets_match_pairwise_comparison() -> None:
         first, *rest = filters
         assert has_redundant_filter(filters) == any(covers(*pair) for pair in permutations(filters, 2)), filters
         expected = any(overlap(first, other) for other in rest)
-        assert any_overlap([first], rest) == any_overlap(rest, [first]) == expected, filters
         assert make_tree(rest).overlaps([first]) == make_tree([first]).overlaps(rest) == expected, filters
 
 
@@ -33,7 +32,6 @@ def test_large_sets_are_compared() -> None:
     by_region = [f"r{number}.*.new" for number in range(20_000)]
     by_user = [f"*.u{number}.paid" for number in range(20_000)]
     assert not has_redundant_filter(by_region + by_user)
-    assert not any_overlap(by_region, by_user)
     assert not make_tree(by_region).overlaps(by_user)
     assert not make_tree(by_user).overlaps(by_region)
 

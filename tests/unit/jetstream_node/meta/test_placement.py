@@ -34,6 +34,11 @@ def test_least_loaded_nodes_are_preferred() -> None:
     assert select_peers(stream(2), [node(1, streams=5), node(2, streams=1), node(3)]) == (3, 2)
 
 
+def test_node_with_a_stalled_disk_is_the_last_online_choice() -> None:
+    nodes = [node(1, is_stalled=True), node(2, streams=9), node(3, is_online=False)]
+    assert select_peers(stream(3), nodes) == (2, 1, 3)
+
+
 def test_tags_match_case_insensitively() -> None:
     nodes = [node(1, "az:1", "SSD"), node(2, "az:2")]
     assert select_peers(stream(1, placement={"tags": ["ssd"]}), nodes) == (1,)

@@ -7,7 +7,14 @@ import json
 import msgspec
 import pytest
 
-from services.jetstream_node.rpc.messages import RpcRequest, decode_call, decode_response
+from services.jetstream_node.rpc.messages import (
+    ConsumerConfigs,
+    RpcRequest,
+    RpcResponse,
+    decode_call,
+    decode_peer_call,
+    decode_responses,
+)
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
@@ -57,7 +64,33 @@ def test_request_round_trip(target: JsonObject) -> None:
 
 @pytest.mark.parametrize("text", [b'{"by":1}', b'{"done":{},"by":1}', b'{"refused":[503,10008,"x"],"by":1}'])
 def test_response_round_trip(text: bytes) -> None:
-    assert to_json(decode_response(text)) == json.loads(text)
+    assert to_json(list(decode_responses([text], RpcResponse))) == [json.loads(text)]
+
+
+@pytest.mark.parametrize(
+    "entry", [{"settled": STREAM | {"order": 7}}, {"nothing": {}}, {"nothing": {"store_format": 2}}]
+)
+def test_entries_that_peers_propose_are_accepted(entry: JsonObject) -> None:
+    assert decode_peer_call({"commit": entry}) == decode_call({"commit": entry})
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"update": {"account": "A", "config": CONFIG | {"num_replicas": 1 << 62}}},
+        {"node": NODE | {"number": 1 << 64}},
+        {"nothing": {"epoch": 1}},
+        {"nothing": {"store_format": 99}},
+    ],
+)
+def test_peer_cannot_propose_an_entry_that_needs_validation(entry: JsonObject) -> None:
+    with pytest.raises(ApiError, match="a peer may not propose"):
+        decode_peer_call({"commit": entry})
+
+
+def test_malformed_consumer_configuration_is_an_api_error() -> None:
+    with pytest.raises(ApiError, match="malformed consumer"):
+        ConsumerConfigs({"C": {"max_ack_pending": "many"}}).decode()
 
 
 def test_unknown_call_is_rejected() -> None:

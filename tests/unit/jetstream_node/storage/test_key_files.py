@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, wrap_keys
 from services.jetstream_node.storage.key_files import FILES, read_keys
 from services.jetstream_node.storage.meta_store import FILE as META_FILE
 from services.shared.config.options.jetstream import JetStreamOptions
@@ -79,3 +79,17 @@ def test_missing_keys_are_not_regenerated(tmp_path: Path) -> None:
     with pytest.raises(DecryptionError, match="a key that is missing"):
         load_keys(tmp_path, clustered=True)
     assert [path.name for path in tmp_path.iterdir()] == [META_FILE]
+
+
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize(("old", "new"), [("a", "ab"), ("ab", "b"), ("a", "b"), ("ab", "bc")])
+def test_outdated_copy_does_not_replace_the_newer_one(tmp_path: Path, name: str, old: str, new: str) -> None:
+    keys = {letter: new_key("aes", is_authenticated=False, random_bytes=random.randbytes) for letter in "abc"}
+    older, newer = (tuple(keys[letter] for letter in letters) for letters in (old, new))
+    for file in FILES:
+        text = wrap_keys(older if file == name else newer, "mykey", random_bytes=random.randbytes)
+        write_checksummed(str(tmp_path / file), text)
+    write_checksummed(str(tmp_path / META_FILE), FileKeys(newer).encrypt("{}"))
+    warnings: list[str] = []
+    assert load_keys(tmp_path, warnings=warnings).keys[: len(newer)] == newer
+    assert [f"{name} was modified or is out of date" in warning for warning in warnings] == [True]

@@ -1,7 +1,8 @@
-"""`node.json` survives restarts and, in a cluster, corruption."""
+"""`node.json` survives restarts and damage."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,8 @@ from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.storage.encryption import FileKeys
 from services.jetstream_node.storage.meta_store import FILE as META_FILE
-from services.jetstream_node.storage.node_file import FILE, NodeFile
-from services.shared.files.atomic_write import CorruptFileError, write_checksummed
+from services.jetstream_node.storage.node_file import FILE, FILES, NodeFile
+from services.shared.files.atomic_write import write_checksummed
 
 
 def open_node_file(directory: Path, *, clustered: bool = True, warnings: list[str] | None = None) -> NodeFile:
@@ -53,9 +54,59 @@ def test_node_id_is_recovered_from_meta_state(tmp_path: Path) -> None:
     assert open_node_file(tmp_path).node_id == 1
 
 
-def test_corrupt_file_is_fatal_when_standalone(tmp_path: Path) -> None:
-    open_node_file(tmp_path, clustered=False)
-    truncate(tmp_path / FILE)
-    with pytest.raises(CorruptFileError, match=r"node\.json is corrupt"):
-        open_node_file(tmp_path, clustered=False)
-    assert (tmp_path / FILE).exists()
+def complete_node_file(directory: Path) -> NodeFile:
+    file = open_node_file(directory)
+    file.complete()
+    return file
+
+
+@pytest.mark.parametrize("clustered", [True, False])
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("damage", [truncate, Path.unlink])
+def test_damaged_copy_is_reported_and_replaced(
+    tmp_path: Path, damage: Callable[[Path], None], name: str, clustered: bool
+) -> None:
+    file, warnings = complete_node_file(tmp_path), list[str]()
+    file.meta_id, file.node_id = 55, 9
+    file.save(BootstrapVote(voted_for=7))
+    damage(tmp_path / name)
+    for _ in range(2):
+        reopened = open_node_file(tmp_path, clustered=clustered, warnings=warnings)
+        assert (reopened.node_id, reopened.meta_id, reopened.vote) == (9, 55, BootstrapVote(voted_for=7))
+    assert [name in warning for warning in warnings] == [True]
+
+
+def test_outdated_file_does_not_take_back_a_vote(tmp_path: Path) -> None:
+    file, warnings = complete_node_file(tmp_path), list[str]()
+    old = (tmp_path / FILE).read_bytes()
+    file.save(BootstrapVote(voted_for=7))
+    (tmp_path / FILE).write_bytes(old)
+    assert open_node_file(tmp_path, warnings=warnings).vote == BootstrapVote(voted_for=7)
+    assert "node.json is outdated" in warnings[0]
+
+
+def test_crash_between_the_copies_is_not_damage(tmp_path: Path) -> None:
+    file, warnings = complete_node_file(tmp_path), list[str]()
+    old = (tmp_path / FILES[1]).read_bytes()
+    file.save(BootstrapVote(voted_for=7))
+    (tmp_path / FILES[1]).write_bytes(old)
+    assert (open_node_file(tmp_path, warnings=warnings).vote, warnings) == (BootstrapVote(voted_for=7), [])
+
+
+def test_file_written_after_a_rollback_is_trusted(tmp_path: Path) -> None:
+    node_id, warnings = complete_node_file(tmp_path).node_id, list[str]()
+    write_checksummed(str(tmp_path / FILE), f'{{"number": {node_id}, "follows": 7, "heard": true, "meta_id": 55}}')
+    open_node_file(tmp_path, warnings=warnings).complete()
+    assert (open_node_file(tmp_path, warnings=warnings).meta_id, warnings) == (55, [])
+
+
+def test_node_without_both_copies_never_bootstraps(tmp_path: Path) -> None:
+    (tmp_path / "log").mkdir()
+    warnings: list[str] = []
+    file = open_node_file(tmp_path, warnings=warnings)
+    assert (file.node_id, file.vote, file.is_unverified) == (
+        derive_node_id("n1"),
+        BootstrapVote(group_exists=True),
+        True,
+    )
+    assert "node.json is missing" in warnings[0]

@@ -22,11 +22,16 @@ def test_agrees_with_pairwise_comparison() -> None:
         assert find_first_pair(subjects, covering=True) == min(nested, default=None)
         found = {(i, j + 4) for group in find_overlaps(subjects[:4], subjects[4:]) for i, j in product(*group)}
         assert found == {(i, j) for i, j in pairs if i < 4 <= j}
+        groups = find_overlaps(subjects[:4], subjects[4:], covering=True)
+        covered = {(i, j + 4) for group in groups for i, j in product(*group)}
+        assert covered == {(i, j) for i, j in found if covers(subjects[i], subjects[j])}
 
 
 def test_long_lists_fit_the_linear_budget() -> None:
     subjects = [subject for number in range(10_000) for subject in (f"a.{number}.x", f"a.*.y{number}")]
     assert find_first_pair([*subjects, "a.7.y9"]) == (19, 20_000)
+    by_region, by_user = ([template.format(n) for n in range(20_000)] for template in ("r{}.*.new", "*.u{}.paid"))
+    assert not any(find_overlaps(by_region, by_user))
 
 
 def test_scattered_wildcards_exhaust_the_budget() -> None:

@@ -39,5 +39,13 @@ def test_consumer_subscriptions() -> None:
     ]
     no_ack = Consumer("N", from_json({}, ConsumerConfig), "t")
     assert [subject for _, subject, _, _ in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [
-        "$JS.API.CONSUMER.MSG.NEXT.S.N"
+        "$JS.API.CONSUMER.MSG.NEXT.S.N",
+        "$JS.ACK.S.N.HOLD",
+        "$JS.ACK._.szMpdrwD.S.N.HOLD",
     ]
+
+
+def test_restricting_reads_only_adds_subscriptions() -> None:
+    no_ack = Consumer("N", from_json({}, ConsumerConfig), "t")
+    plain = set(iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain=""))
+    assert plain < set(iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="", restricts_reads=True))

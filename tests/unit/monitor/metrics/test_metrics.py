@@ -47,7 +47,8 @@ def views(**overrides: Any) -> dict[str, Any]:
 
 def scrape(*, use_openmetrics: bool = True, **overrides: Any) -> Values:
     text, _ = exposition.encode_metrics(
-        native.collect_metrics(views(**overrides), [ROUTER]), use_openmetrics=use_openmetrics
+        native.collect_metrics(views(**overrides), [ROUTER], internal_errors={"monitor": 0}),
+        use_openmetrics=use_openmetrics,
     )
     return parse_samples(text.decode(), use_openmetrics=use_openmetrics)
 

@@ -181,3 +181,16 @@ def test_close_fails_pending_requests() -> None:
             await waiting
 
     run(test)
+
+
+def test_reply_subject_may_contain_a_vertical_tab() -> None:
+    async def reply_with_reply_subject(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        _, reply, _ = await read_request(reader)
+        writer.write(b"MSG %b 1 a\x0bb 2\r\nok\r\n" % reply)
+        await reader.read()
+
+    async def test() -> None:
+        link = Link(FakeRouter(reply_with_reply_subject).connect)
+        assert await link.request("a", b"", timeout_s=DEADLINE_S) == b"ok"
+
+    run(test)

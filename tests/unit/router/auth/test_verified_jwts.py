@@ -24,8 +24,8 @@ def is_cached(cache: VerifiedJwts, token: str) -> bool:
 def test_cached_claims_equal_verified_ones(unknown: Any) -> None:
     cache, token = VerifiedJwts(), user_jwt(USER, ACCOUNT, pub={"Deny": ["a"]}, members={"exp": 7, "other": unknown})
     assert not is_cached(cache, token)
-    assert is_cached(cache, token)
     assert cache.verify(token) == verify_jwt(token, "user")
+    assert is_cached(cache, token)
 
 
 def test_cached_token_validates_no_other() -> None:

@@ -53,7 +53,7 @@ def assert_fails(leaf: OutboundHandshake, data: bytes) -> LeafFailed:
 def test_successful_handshake() -> None:
     leaf = handshake()
     assert leaf.receive(info(HUB)) is None
-    assert leaf.output == CONNECT and leaf.has_info
+    assert leaf.output == CONNECT
     outcome = leaf.receive(info(BOUND) + b"LS+ a\r\n")
     assert isinstance(outcome, LeafEstablished)
     assert (outcome.info.remote_account, outcome.rest) == ("A", b"LS+ a\r\n")

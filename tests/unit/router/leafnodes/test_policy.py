@@ -61,6 +61,14 @@ def test_versions_compare_numerically(version: str, old: bool) -> None:
     assert not make_policy(LeafnodesOptions()).is_too_old(version)
 
 
+def test_queue_entries_of_a_hub_admit_their_messages() -> None:
+    incoming = SubjectPermission(allow=("a q", "b"), deny=("b q", "c"))
+    permissions = build_leaf_permissions(
+        incoming=incoming, outgoing=None, incoming_denied=(), outgoing_denied=(), responses=None
+    )
+    assert permissions.publish == SubjectPermission(allow=("a", "b"), deny=("c",))
+
+
 def test_denied_subjects_accumulate() -> None:
     granted = Permissions(responses=ResponsePermission())
     permissions = build_leaf_permissions(

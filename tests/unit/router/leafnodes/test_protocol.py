@@ -7,10 +7,10 @@ import pytest
 from services.router.leafnodes.protocol import parse_hub_info, parse_leaf_connect
 
 
-@pytest.mark.parametrize("surrogate", [rb"\ud800", b"\xed\xa0\x80"])
-def test_lone_surrogates_are_replaced(surrogate: bytes) -> None:
+@pytest.mark.parametrize(("surrogate", "replaced"), [(rb"\ud800", "\ufffd"), (b"\xed\xa0\x80", "\ufffd" * 3)])
+def test_lone_surrogates_are_replaced(surrogate: bytes, replaced: str) -> None:
     text = b'{"name":"a?b","cluster":"?","deny_pub":["?"],"import":{"allow":["?"]}}'.replace(b"?", surrogate)
     connect, info = parse_leaf_connect(text), parse_hub_info(text)
-    assert (connect.name, connect.deny_publish, info.cluster) == ("a\ufffdb", ("\ufffd",), "\ufffd")
+    assert (connect.name, connect.deny_publish, info.cluster) == (f"a{replaced}b", (replaced,), replaced)
     assert info.permissions is not None and info.permissions.subscribe is not None
-    assert info.permissions.subscribe.allow == ("\ufffd",)
+    assert info.permissions.subscribe.allow == (replaced,)

@@ -45,8 +45,8 @@ def test_connections_are_counted_by_account_and_cluster() -> None:
     for cid, overrides in enumerate(({}, {"account": "B"}, {"cluster": ""})):
         registry.add(peer(cid, **overrides))
     assert [registry.count(name) for name in ("A", "B", "C")] == [2, 1, 0]
-    assert registry.reaches_cluster("K", "A") and not registry.reaches_cluster("L", "A")
-    assert not registry.reaches_cluster("", "A")
+    assert registry.is_hub_of("K", "A") and not registry.is_hub_of("L", "A")
+    assert not registry.is_hub_of("", "A")
 
 
 def test_log_prefix_and_remote_name() -> None:

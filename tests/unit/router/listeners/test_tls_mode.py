@@ -77,9 +77,12 @@ def test_proxy_header_precedes_client_data() -> None:
     assert steps(first) == [Step.READ_PROXY_HEADER, Step.HANDSHAKE]
 
 
-def test_proxy_header_before_info_implies_tls_first() -> None:
+def test_client_behind_a_proxy_header_chooses_whether_tls_comes_first() -> None:
     mode = tls_mode(TlsOptions(handshake_first_delay_ns=1), allow_non_tls=True, proxied=True)
-    assert steps(mode, hello=b"PROXY UNKNOWN\r\n") == [Step.AWAIT_CLIENT_HELLO, Step.READ_PROXY_HEADER, Step.HANDSHAKE]
+    assert next_step(mode, Progress(waited_for_hello=True, received=b"PROXY ")) is Step.READ_PROXY_HEADER
+    assert next_step(mode, Progress(proxy_header_read=True)) is Step.AWAIT_CLIENT_HELLO
+    assert next_step(mode, Progress(proxy_header_read=True, received=HELLO)) is Step.HANDSHAKE
+    assert next_step(mode, Progress(proxy_header_read=True, waited_for_hello=True)) is Step.SEND_INFO
     assert steps(mode) == [
         Step.AWAIT_CLIENT_HELLO,
         Step.SEND_INFO,

@@ -54,7 +54,9 @@ class Router:
             },
             new_id=lambda: "x" * 22,
         )
-        self.events = SystemEvents(system_client, engine=self.engine, numbers=numbers, source=source, now_ns=0)
+        self.events = SystemEvents(
+            system_client, engine=self.engine, numbers=numbers, source=source, now_ns=0, log=Logger(print)
+        )
         self.watcher = self.connect(SYSTEM)
 
     def _block(self) -> dict[str, Any]:

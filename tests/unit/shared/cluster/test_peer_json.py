@@ -7,6 +7,6 @@ from services.shared.cluster.routes.protocol import parse_info
 
 
 @pytest.mark.parametrize("parse", [parse_info, parse_gateway_info])
-@pytest.mark.parametrize("surrogate", [rb"\ud800", b"\xed\xa0\x80"])
-def test_lone_surrogates_are_replaced(parse, surrogate):
-    assert parse(b'{"server_id":"a%sb","gateway":"G"}' % surrogate).server_id == "a\ufffdb"
+@pytest.mark.parametrize(("surrogate", "replaced"), [(rb"\ud800", "\ufffd"), (b"\xed\xa0\x80", "\ufffd" * 3)])
+def test_lone_surrogates_are_replaced(parse, surrogate, replaced):
+    assert parse(b'{"server_id":"a%sb","gateway":"G"}' % surrogate).server_id == f"a{replaced}b"

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.import_validation import (
-    allows_importer,
-    find_export,
-    find_import_export_errors,
-    intersection,
-)
+from services.shared.config.export_index import ExportIndex
+from services.shared.config.import_cycles import CHAIN_MAX, intersection
+from services.shared.config.import_validation import find_import_export_errors
 from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport
-from services.shared.subjects.tokens import matches
+from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
+from services.shared.subjects.tokens import matches, overlap
 from services.shared.subjects.transform import find_import_error, local_filter, number_wildcards
 
 
@@ -26,17 +25,30 @@ def test_narrowest_export_wins() -> None:
         StreamExport(subject="a.secret.x"),
     ]
     for subject, expected in [("a.b", 0), ("a.secret.y", 1), ("a.secret.x", 3), ("b.secret.x", 2), ("a.secret.*", 1)]:
-        assert find_export(exports, subject) is exports[expected], subject
-    assert find_export(exports, "b") is None
+        assert ExportIndex(exports).find(subject) is exports[expected], subject
+    assert ExportIndex(exports).find("b") is None
+
+
+def test_repeated_export_is_the_first_for_its_own_subject_and_else_the_last() -> None:
+    exports = [StreamExport(subject="a.*"), StreamExport(subject="a.*", accounts=("C",))]
+    assert [ExportIndex(exports).find(subject) for subject in ("a.*", "a.b")] == exports
 
 
 def test_export_restricts_importers() -> None:
-    assert allows_importer(StreamExport(subject="a"), importer="X", subject="a")
-    assert not allows_importer(StreamExport(subject="a", accounts=("B",)), importer="X", subject="a")
-    own = StreamExport(subject="a.*", account_token_position=2)
-    assert allows_importer(own, importer="X", subject="a.X")
-    assert not allows_importer(own, importer="X", subject="a.Y")
-    assert not allows_importer(own, importer="X", subject="a.*")
+    assert ExportIndex([StreamExport(subject="a")]).allows("a", importer="X")
+    assert not ExportIndex([StreamExport(subject="a", accounts=("B",))]).allows("a", importer="X")
+    own = ExportIndex([StreamExport(subject="a.*", account_token_position=2)])
+    assert own.allows("a.X", importer="X")
+    assert not own.allows("a.Y", importer="X")
+    assert not own.allows("a.*", importer="X")
+
+
+def test_exports_with_too_many_wildcard_layouts_are_rejected() -> None:
+    exports = tuple(StreamExport(subject=".".join(tokens)) for tokens in product("a*", repeat=10))
+    assert not list(find_import_export_errors([AccountOptions(name="A", stream_exports=exports[:513])]))
+    assert list(find_import_export_errors([AccountOptions(name="A", stream_exports=exports[:514])])) == [
+        'The stream exports of account "A" have more than 512 different arrangements of wildcards'
+    ]
 
 
 @pytest.mark.parametrize(
@@ -149,3 +161,35 @@ def test_accepted_imports_never_loop(edges: list[tuple[str, str, str, str]], acc
                 hops += 1
                 pending.append((exporter, remote))
         assert hops <= 2 ** len(edges)
+
+
+@pytest.mark.parametrize(("length", "error"), [(CHAIN_MAX, "a cycle"), (CHAIN_MAX + 1, "too many chains")])
+def test_long_ring_is_rejected(length: int, error: str) -> None:
+    errors = list(
+        find_import_export_errors(services([("A", "A", f"{(n + 1) % length}", f"{n}") for n in range(length)]))
+    )
+    assert errors == [f'Error adding service import "0": import forms {error}']
+
+
+@given(st.lists(st.tuples(st.sampled_from("AB"), st.sampled_from("AB"), PATTERNS, st.sampled_from(["", "a.", "b."]))))
+def test_stream_cycles_agree_with_pairwise_comparison(edges: list[tuple[str, str, str, str]]) -> None:
+    imports = {
+        name: tuple(
+            StreamImport(account=exporter, subject=subject, to=prefix + subject)
+            for importer, exporter, subject, prefix in edges
+            if importer == name
+        )
+        for name in "AB"
+    }
+    accepted, expected = dict[str, list[StreamImport]](A=[], B=[]), []
+    for name, new in ((owner, imported) for owner in imports for imported in imports[owner]):
+        returning = (old for old in accepted[new.account] if old.account == name)
+        if any(overlap(old.to, new.subject) and overlap(new.to, old.subject) for old in returning):
+            expected.append(f'Error adding stream import "{new.subject}": import forms a cycle')
+        elif any((old.account, old.subject) == (new.account, new.subject) for old in accepted[name]):
+            expected.append(f'Error adding stream import "{new.subject}": stream import already exists')
+        else:
+            accepted[name].append(new)
+    exports = (StreamExport(subject=">"),)
+    accounts = [AccountOptions(name=name, stream_exports=exports, stream_imports=imports[name]) for name in imports]
+    assert list(find_import_export_errors(accounts)) == expected

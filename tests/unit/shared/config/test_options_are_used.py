@@ -26,6 +26,7 @@ PASSIVE_MODULES = ("services.shared.config", "services.router.monitoring", "serv
 
 USED_DURING_LOAD = {
     "AccountOptions.stream_exports": "authorizes imports",
+    "AccountOptions.service_exports": "authorizes imports; the router looks them up through `AccountExports`",
     "AccountOptions.nkey": "only validated; JWT accounts cannot be declared in the file",
     "StreamExport.subject": "as above",
     "StreamExport.token_required": "as above",

@@ -36,6 +36,10 @@ def test_payload_matches_pyjwt() -> None:
     assert verify_jwt(text, "account").payload == pyjwt.decode(text, options={"verify_signature": False})
 
 
+def test_lone_surrogate_is_replaced() -> None:
+    assert verify_jwt(user_jwt(USER, ACCOUNT, members={"name": "a\ud800"}), "user").name == "a\ufffd"
+
+
 def test_v1_signs_only_payload() -> None:
     payload = encode_base64url(
         f'{{"iss":"{ACCOUNT.public}","sub":"{USER.public}","type":"user","issuer_account":"A","nats":{{}}}}'.encode()
@@ -65,7 +69,6 @@ def test_jwt_is_extracted_from_decorated_file() -> None:
         (user_jwt(USER, ACCOUNT, header={"typ": "JWE", "alg": "ed25519"}), 'not supported type "JWE"'),
         (user_jwt(USER, ACCOUNT, members={"exp": "soon"}), 'claim "exp" must be an integer'),
         (user_jwt(USER, ACCOUNT, members={"exp": 1 << 70}), 'claim "exp" is out of range'),
-        (user_jwt(USER, ACCOUNT, members={"name": "\ud800"}), "JWT segment is not JSON"),
         (user_jwt(USER, ACCOUNT, members={"name": float("nan")}), "JWT segment is not JSON"),
         ("x" * (1 << 21), "token size"),
     ],

@@ -2,6 +2,8 @@
 
 import os
 import socket
+import threading
+from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
 
@@ -46,6 +48,34 @@ def test_records_arrive_in_order() -> None:
     for record in sent:
         near.send(record)
     assert receive_all(far) == sent
+
+
+async def test_stopping_role_sends_the_log_lines_that_did_not_fit_the_socket() -> None:
+    role, supervisor = channels()
+    lines = [LogLine(level="INF", text=str(number)) for number in range(2000)]
+    reader = threading.Thread(target=lambda: read_until_closed(supervisor, received))
+    received: list[ToRole | ToSupervisor] = []
+
+    async def stop(command: SupervisorCommand) -> None:
+        for line in lines:
+            role.send_log(line.level, line.text)
+        assert role.has_pending
+        reader.start()
+        scope.cancel()
+
+    supervisor.send(Stop(grace_ns=1))
+    with trio.CancelScope() as scope:
+        await run_control(role, stop, options=Options())
+    role.close()
+    reader.join()
+    assert received == lines
+
+
+def read_until_closed(channel: ControlChannel, received: list[ToRole | ToSupervisor]) -> None:
+    os.set_blocking(channel.fd, True)
+    with suppress(ChannelClosedError):
+        while True:
+            received += channel.receive()
 
 
 @given(st.lists(st.integers(min_value=1, max_value=400_000), max_size=6))

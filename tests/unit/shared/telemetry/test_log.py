@@ -4,13 +4,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.shared.telemetry.log import (
-    LIMITED_PERIOD_NS,
-    LIMITED_TEXTS_MAX,
     LINE_CHARS_MAX,
+    TRACEBACK_INTERVAL_NS,
     Level,
     LineStyle,
     Logger,
-    OncePerSecond,
     format_line,
     format_timestamp,
 )
@@ -52,23 +50,15 @@ def test_long_message_is_truncated() -> None:
     assert len(line("x" * (LINE_CHARS_MAX * 2))) < LINE_CHARS_MAX + 100
 
 
-def test_message_is_limited_to_once_per_second() -> None:
-    limit = OncePerSecond()
-    assert [limit.allow("a", now_ns=at) for at in (0, 1, LIMITED_PERIOD_NS, LIMITED_PERIOD_NS + 1)] == [
-        True,
-        False,
-        True,
-        False,
-    ]
-    assert limit.allow("b", now_ns=1)
-
-
-def test_rate_limiter_is_bounded() -> None:
-    limit = OncePerSecond()
-    for number in range(LIMITED_TEXTS_MAX + 1):
-        assert limit.allow(f"text {number}", now_ns=0)
-    assert limit.allow("text 0", now_ns=0)
-    assert not limit.allow(f"text {LIMITED_TEXTS_MAX}", now_ns=0)
+def test_internal_errors_are_all_counted_and_logged_once_per_place_and_interval() -> None:
+    emitted: list[str] = []
+    counted: list[None] = []
+    log = Logger(lambda level, text: emitted.append(text))
+    log.on_internal_error = lambda: counted.append(None)
+    for place, now_ns in (("a", 0), ("a", 1), ("b", 2), ("a", 3), ("a", TRACEBACK_INTERVAL_NS)):
+        log.internal_error(place, lambda place=place: [place, "frame"], now_ns=now_ns)
+    assert emitted == ["a", "frame", "b", "frame", "a (2 more were not logged)", "frame"]
+    assert len(counted) == 5
 
 
 def test_disabled_levels_are_not_emitted() -> None:
@@ -76,7 +66,6 @@ def test_disabled_levels_are_not_emitted() -> None:
     log = Logger(lambda level, text: emitted.append((level, text)), debug=True)
     log.debug("d")
     log.trace("t")
-    log.warn_limited("w", now_ns=0)
-    log.warn_limited("w", now_ns=1)
+    log.warn("w")
     log.fatal("f")
     assert emitted == [("DBG", "d"), ("WRN", "w"), ("FTL", "f")]

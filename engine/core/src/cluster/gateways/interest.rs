@@ -49,7 +49,7 @@ impl Gateways {
             push_interest(&mut line, &account.name, subject, queue, count > 0);
             for &slot in &self.inbound {
                 if is_natsfleet(conns, slot) || !is_extension(account, subject, queue) {
-                    conns.send(slot, &line);
+                    conns.send_interest(slot, &line);
                 }
             }
         }
@@ -84,7 +84,7 @@ impl Gateways {
             push_account(&mut batch, &self.info, account, counts, natsfleet);
         }
         if !batch.is_empty() {
-            conns.send(slot, &batch);
+            conns.send_interest(slot, &batch);
         }
     }
 
@@ -97,7 +97,7 @@ impl Gateways {
         for &slot in &self.inbound {
             let mut batch = Vec::new();
             push_account(&mut batch, &self.info, account, counts, is_natsfleet(conns, slot));
-            conns.send(slot, &batch);
+            conns.send_interest(slot, &batch);
         }
     }
 }

@@ -38,7 +38,7 @@ impl Gateways {
         if !recent && account.newest_sub_ns > since_ns {
             account.sublist.for_each_match(message.reply, |found| {
                 let mut subs = found.iter().filter_map(|&sub| subs.get(sub));
-                recent |= subs.any(|sub| sub.weight == 0 && sub.created_ns > since_ns);
+                recent |= subs.any(|sub| sub.created_ns > since_ns);
             });
         }
         if recent {

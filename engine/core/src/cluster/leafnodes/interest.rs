@@ -52,7 +52,7 @@ impl Leafnodes {
             if count != before && (queue.is_some() || count == 0 || before == 0) {
                 let mut line = Vec::new();
                 push_interest(&mut line, &key, count);
-                conns.send(slot, &line);
+                conns.send_interest(slot, &line);
             }
         }
     }
@@ -84,11 +84,11 @@ impl Leafnodes {
             push_interest(&mut batch, &key, count);
             if conns.settings().trace {
                 // Send each line separately so that it gets its own trace entry.
-                conns.send(slot, &std::mem::take(&mut batch));
+                conns.send_interest(slot, &std::mem::take(&mut batch));
             }
         }
         if !batch.is_empty() {
-            conns.send(slot, &batch);
+            conns.send_interest(slot, &batch);
         }
     }
 
@@ -140,7 +140,9 @@ impl Leafnodes {
                 }
             } else if propagates_to_exporters(owner.kind) {
                 for (exporter, remote) in accounts.exporter_subjects(sub.account, &sub.subject) {
-                    if exporter == account_id && should_advertise(conn, slot, owner, account.system, &remote) {
+                    if exporter == account_id
+                        && should_advertise(conn, slot, owner.in_exporter(), account.system, &remote)
+                    {
                         add(&remote, sub.queue.as_deref(), count);
                     }
                 }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use crate::accounts::Accounts;
 use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Connections, LeafnodeState, Subscriptions};
+use crate::protocol::ConnKind;
 
 /// Prefix of loop detection subjects.
 pub(crate) const LOOP_PREFIX: &[u8] = b"$LDS.";
@@ -86,6 +87,9 @@ impl Leafnodes {
         let Some(conn) = conns.get(slot) else { return };
         let (account_id, cluster) = (conn.admission.account, conn.admission.leaf.cluster.clone());
         let cluster = self.intern_cluster(&cluster);
+        let lone_hub = conn.admission.remote.as_ref().filter(|_| cluster == 0 && conn.kind == ConnKind::LeafHub);
+        // No cluster name has a space.
+        let site = lone_hub.map_or(cluster, |hub| self.intern_cluster(format!(" {}", hub.name).as_bytes()));
         let seed = rng.next_u64();
         let digits: Vec<u8> = (0..LOOP_DIGITS).map(|_| base62_digit(rng.below(62))).collect();
         let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
@@ -95,7 +99,8 @@ impl Leafnodes {
         }
         self.count += 1;
         let Some(conn) = conns.get_mut(slot) else { return };
-        conn.leaf = Some(Box::new(LeafnodeState { cluster, advertised: BytesMap::with_hasher(seeded_state(seed)) }));
+        conn.leaf =
+            Some(Box::new(LeafnodeState { cluster, site, advertised: BytesMap::with_hasher(seeded_state(seed)) }));
         let info = std::mem::take(&mut conn.admission.first_pong_info);
         if !info.is_empty() {
             conns.send(slot, &info);

@@ -284,6 +284,13 @@ impl Engine {
             borrow_at: None,
             // The sender's queue group list does not apply in this account.
             queue_filter: None,
+            is_imported: message.is_imported || to.account != message.account,
+            // In another account the message is new to the leafnode that sent it.
+            cluster: if to.account == message.account || message.from_kind == ConnKind::LeafHub {
+                message.cluster
+            } else {
+                0
+            },
             ..*message
         };
         let matched = self.match_subject(to.account, to.subject);

@@ -39,7 +39,10 @@ pub(crate) fn for_close(reason: CloseReason, is_connack: bool) -> Option<u8> {
         | ProxyNotTrusted => NOT_AUTHORIZED,
         MaximumConnectionsExceeded | MaximumAccountConnectionsExceeded | MaximumSubscriptionsExceeded => QUOTA_EXCEEDED,
         MaximumMessagePayloadExceeded => PACKET_TOO_LARGE,
-        MqttStorageFailure | ServerShutdown | DuplicateClientId | Kicked if is_connack => SERVER_UNAVAILABLE,
+        MqttStorageFailure | InternalError | ServerShutdown | DuplicateClientId | Kicked if is_connack => {
+            SERVER_UNAVAILABLE
+        }
+        InternalError => UNSPECIFIED_ERROR,
         MqttStorageFailure => SERVER_BUSY,
         ServerShutdown => SERVER_SHUTTING_DOWN,
         DuplicateClientId => SESSION_TAKEN_OVER,

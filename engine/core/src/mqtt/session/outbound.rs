@@ -79,7 +79,7 @@ pub(super) struct Outbound {
     releases: VecDeque<(u64, u16)>,
     ack_retry_ns: Option<u64>,
     /// Recently completed deliveries, with the time at which they are forgotten.
-    completed: VecDeque<(u64, Key)>,
+    completed: VecDeque<(u64, Delivery)>,
 }
 
 impl Outbound {
@@ -102,14 +102,16 @@ impl Outbound {
         (delivery, is_repeated): (Delivery, bool),
         subscriptions: &Subscriptions,
     ) -> bool {
-        if is_repeated && self.completed.iter().rev().any(|(_, key)| *key == delivery.key()) {
+        if is_repeated && self.completed.iter().rev().any(|(_, done)| done.is_same_message(delivery)) {
             subscriptions.respond(host, delivery, Verdict::Ack, None);
             return false;
         }
         !self.waiting_keys.contains(&delivery.key())
             && self.entry_of(delivery).is_none_or(|(_, entry)| match entry.stage {
                 Stage::Restored => true,
-                Stage::Sent { at_ns } => is_overdue(host, at_ns),
+                Stage::Sent { at_ns } => {
+                    is_overdue(host, at_ns) && entry.delivery.is_some_and(|sent| sent.is_same_message(delivery))
+                }
                 _ => false,
             })
     }
@@ -232,13 +234,13 @@ impl Outbound {
         if entry.qos == 2 {
             record.change();
         }
-        let Some(key) = entry.delivery.map(Delivery::key) else { return };
-        self.ids.remove(&key);
-        self.unqueue(key);
+        let Some(delivery) = entry.delivery else { return };
+        self.ids.remove(&delivery.key());
+        self.unqueue(delivery.key());
         if self.completed.len() >= 2 * usize::from(host.settings().max_ack_pending) {
             self.completed.pop_front();
         }
-        self.completed.push_back((host.now_ns() + COMPLETED_NS, key));
+        self.completed.push_back((host.now_ns() + COMPLETED_NS, delivery));
     }
 
     fn forget_completed(&mut self, host: &mut impl Host) {
@@ -362,7 +364,7 @@ impl Outbound {
     pub fn read_state(&mut self, state: &mut Reader<'_>, subscriptions: &Subscriptions) -> Result<(), PacketError> {
         for _ in 0..state.u16()? {
             let (id, kind) = (state.packet_id()?, state.u8()?);
-            let delivery = Delivery { number: state.u32()?, seq: state.u64()?, consumer_seq: state.u64()? };
+            let delivery = Delivery { number: state.u32()?, seq: state.u64()?, consumer_seq: state.u64()?, time_ns: 0 };
             let delivery = Some(delivery).filter(|delivery| subscriptions.has_consumer(delivery.number));
             if self.in_flight.contains_key(&id) || delivery.is_some_and(|delivery| self.is_in_flight(delivery)) {
                 return Err(PacketError::malformed("it lists a message twice"));

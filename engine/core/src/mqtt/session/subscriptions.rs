@@ -20,11 +20,18 @@ pub(super) struct Delivery {
     pub number: u32,
     pub seq: u64,
     pub consumer_seq: u64,
+    /// The message's timestamp, or 0 if it is unknown.
+    pub time_ns: u64,
 }
 
 impl Delivery {
     pub fn key(self) -> (u32, u64) {
         (self.number, self.seq)
+    }
+
+    /// Whether both may deliver the same message. A stream that has lost its tail uses sequences again.
+    pub fn is_same_message(self, other: Self) -> bool {
+        self.key() == other.key() && (self.time_ns == other.time_ns || self.time_ns == 0 || other.time_ns == 0)
     }
 }
 
@@ -68,7 +75,7 @@ impl Subscription {
         for part in [b"$JS.ACK.", MESSAGES_STREAM.as_bytes(), b".", &self.consumer, b".1"] {
             subject.extend_from_slice(part);
         }
-        for number in [delivery.seq, delivery.consumer_seq, 0, 0] {
+        for number in [delivery.seq, delivery.consumer_seq, delivery.time_ns, 0] {
             subject.push(b'.');
             push_number(&mut subject, number);
         }
@@ -207,7 +214,7 @@ impl Subscriptions {
                 if attempt.is_due(host, "starting the consumer of a subscription")? {
                     let token = Some(Token::Requeue(number));
                     // nats-server confirms an ack that it does not know, unless its sequence is 0.
-                    let any = Delivery { number, seq: 1, consumer_seq: 1 };
+                    let any = Delivery { number, seq: 1, consumer_seq: 1, time_ns: 0 };
                     let has_receiver = subscription.respond(host, any, Verdict::Requeue, token);
                     attempt.sent(host, has_receiver);
                     subscription.flow = Flow::Requeuing(attempt);
@@ -248,14 +255,16 @@ impl Subscriptions {
     ) -> Option<(Delivery, bool)> {
         let subscription = self.by_number.get_mut(&number)?;
         let tokens: Vec<&[u8]> = ack_subject.split(|&byte| byte == b'.').collect();
-        let [stream, consumer, count, seq, consumer_seq, ..] = *tokens.get(if tokens.len() > 9 { 4 } else { 2 }..)?
+        let [stream, consumer, count, seq, consumer_seq, time_ns, ..] =
+            *tokens.get(if tokens.len() > 9 { 4 } else { 2 }..)?
         else {
             return None;
         };
         if stream != MESSAGES_STREAM.as_bytes() || *consumer != *subscription.consumer {
             return None;
         }
-        let delivery = Delivery { number, seq: parse_number(seq)?, consumer_seq: parse_number(consumer_seq)? };
+        let (seq, consumer_seq) = (parse_number(seq)?, parse_number(consumer_seq)?);
+        let delivery = Delivery { number, seq, consumer_seq, time_ns: parse_number(time_ns).unwrap_or(0) };
         match &mut subscription.flow {
             Flow::Open(_) if !has_room => subscription.stop(host, number),
             Flow::Open(None) => return Some((delivery, count != b"1")),

@@ -10,8 +10,8 @@ use crate::cluster::Leafnodes;
 use crate::collections::hash::Rng;
 use crate::collections::slab::Slab;
 use crate::connections::{
-    push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions, LINK_PENDING_MAX,
-    YIELD_BYTES,
+    is_blocked, push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions,
+    LINK_PENDING_MAX, YIELD_BYTES,
 };
 use crate::imports::headers_for_stream;
 use crate::monitoring::{Direction, Event, EventQueue};
@@ -22,7 +22,9 @@ use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::stream_input::Record;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
-use crate::routing::forwarding_rules::{can_forward, is_hop_allowed, queue_tier, QueueTier, FALLBACK_TIERS};
+use crate::routing::forwarding_rules::{
+    can_forward, is_hop_allowed, marks_for, queue_tier, reroutes, QueueTier, FALLBACK_TIERS, REROUTED, REROUTES_MAX,
+};
 use crate::routing::message_trace::MessageTrace;
 use crate::routing::ReadCheck;
 use crate::settings::Settings;
@@ -94,8 +96,11 @@ impl<'a> Dispatcher<'a> {
     ) -> FanOut {
         self.outcome.throttled = matched.throttled;
         let mut delivered = 0;
-        for target in &matched.plain {
-            delivered += u64::from(self.deliver(local, matched, target));
+        let reroutes = reroutes(message);
+        if reroutes == 0 {
+            for target in &matched.plain {
+                delivered += u64::from(self.deliver(local, matched, target));
+            }
         }
         let mut remote_queues = Vec::new();
         for queue in &matched.queues {
@@ -104,15 +109,19 @@ impl<'a> Dispatcher<'a> {
             }
             match self.deliver_to_queue(local, matched, queue, rng) {
                 QueueChoice::Local => delivered += 1,
-                QueueChoice::Peer(peer) => remote_queues.push((peer, &*queue.name)),
-                QueueChoice::NoMember => {}
+                QueueChoice::Peer(peer) if reroutes < REROUTES_MAX => remote_queues.push((peer, &*queue.name)),
+                QueueChoice::Peer(_) | QueueChoice::NoMember => {}
             }
         }
         for (peer, at) in matched.peers.iter().zip(0..) {
             let interested = peer.plain || (peer.draining && message.from_kind != ConnKind::Client);
-            let plain = interested && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
+            let plain =
+                interested && reroutes == 0 && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
             if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
                 let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
+                let marks =
+                    if plain { 0 } else { self.conns.get(peer.conn).map_or(0, |conn| marks_for(message, conn)) };
+                let queues = queues.chain(std::iter::repeat_n(REROUTED, marks));
                 let prefix = matched.peer_prefix(peer);
                 let is_annotated = self.tracing.is_some() || self.requester.is_some() || self.check.is_some();
                 delivered += u64::from(match is_annotated {
@@ -127,7 +136,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Selects one member of a queue group. Members across the cluster are equally likely, except that a message from a
     /// route stays local if possible.
-    #[inline]
+    #[inline(always)]
     fn deliver_to_queue(
         &mut self,
         message: &Message<'_>,
@@ -149,13 +158,44 @@ impl<'a> Dispatcher<'a> {
         let in_cluster = RemoteCandidates::new(self.conns, message, (matched, queue), QueueTier::Cluster);
         let fallbacks =
             FALLBACK_TIERS.iter().map(|&tier| RemoteCandidates::new(self.conns, message, (matched, queue), tier));
-        std::iter::once(in_cluster)
-            .chain(fallbacks)
-            .find_map(|candidates| candidates.choose(rng))
-            .map_or(QueueChoice::NoMember, QueueChoice::Peer)
+        match std::iter::once(in_cluster).chain(fallbacks).find_map(|candidates| candidates.choose(rng)) {
+            Some(peer) if is_delivery(message.reply) && self.is_peer_blocked(matched, peer) => {
+                self.deliver_around_blocked_links(message, matched, queue, rng).unwrap_or(QueueChoice::Peer(peer))
+            }
+            Some(peer) => QueueChoice::Peer(peer),
+            None => QueueChoice::NoMember,
+        }
+    }
+
+    #[inline]
+    fn is_peer_blocked(&self, matched: &MatchResult, peer: u32) -> bool {
+        matched.peers.get(peer as usize).and_then(|peer| self.conns.get(peer.conn)).is_some_and(is_blocked)
+    }
+
+    /// Selects the nearest member that is not behind a blocked link, so that the consumer need not be held.
+    #[cold]
+    fn deliver_around_blocked_links(
+        &mut self,
+        message: &Message<'_>,
+        matched: &MatchResult,
+        queue: &QueueGroup,
+        rng: &mut Rng,
+    ) -> Option<QueueChoice> {
+        let is_open = |remote: &&RemoteMembers| {
+            // After a second hop, a server with plain interest would deliver the message twice.
+            let is_duplicate = matched.peers.get(remote.peer as usize).is_some_and(|peer| {
+                peer.plain && queue_tier(message.from_kind, peer.kind, false) == Some(QueueTier::SecondHop)
+            });
+            !is_duplicate && !self.is_peer_blocked(matched, remote.peer)
+        };
+        let remote = queue.remote.iter().filter(is_open).copied().collect();
+        let open = QueueGroup { name: Box::default(), members: queue.members.clone(), remote };
+        Some(self.deliver_to_queue(message, matched, &open, rng))
+            .filter(|choice| !matches!(choice, QueueChoice::NoMember))
     }
 
     /// Delivers to the first local member that accepts the message, starting at `start` and wrapping around.
+    #[inline(always)]
     fn deliver_one(&mut self, message: &Message<'_>, matched: &MatchResult, queue: &QueueGroup, start: usize) -> bool {
         let (before, from) = queue.members.split_at(start.min(queue.members.len()));
         from.iter().chain(before).any(|target| self.deliver(message, matched, target))

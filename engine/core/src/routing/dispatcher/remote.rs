@@ -1,10 +1,12 @@
 //! Forwarding to other servers. Each receives one copy of a message, with the queue groups that it should deliver to.
 
-use crate::connections::{push_without_header, traced_body, traced_line, Conn, LINK_PENDING_MAX, YIELD_BYTES};
+use crate::connections::{
+    is_blocked, push_without_header, traced_body, traced_line, Conn, LINK_PENDING_MAX, YIELD_BYTES,
+};
 use crate::monitoring::{Direction, Event};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::{ConnKind, Message};
-use crate::role_link::{LINK_BACKLOG_BYTES, ROUTE_BACKLOG_BYTES};
+use crate::role_link::{overflow_bytes, LINK_BACKLOG_BYTES};
 use crate::routing::dispatcher::{is_nearly_full, Dispatcher};
 use crate::routing::forwarding_rules::can_forward;
 use crate::settings::Settings;
@@ -33,20 +35,30 @@ impl Dispatcher<'_> {
             }
             return false;
         }
-        self.output.ensure_buffer(&mut conn.out);
         let stripped = message.header_bytes.filter(|&bytes| bytes == 0 || !conn.admission.options.headers);
         // A leafnode message sent over a route carries its origin cluster and always has a header size.
         let supports_origin = conn.kind.is_route() && conn.admission.origin_support.clustered;
         let origin = self.leafnodes.cluster_name(message.cluster).filter(|_| supports_origin);
         let start = origin.map(|origin| [b"LMSG ", origin, b" ", prefix.get(5..).unwrap_or(&[])].concat());
         let prefix = start.as_deref().unwrap_or(prefix);
+        let reply_prefix = if peer.kind == ConnKind::GatewayOut { message.reply_prefix } else { &[] };
+        // The peer would close the connection on a longer line. The verb in `prefix` makes up for the separators.
+        let line_bytes = prefix.len() + reply_prefix.len() + message.reply.len() + message.sizes.len();
+        let line_bytes = queues.clone().fold(line_bytes, |bytes, queue| bytes + queue.len() + 1);
+        if !is_link && line_bytes > self.settings.peer_control_line_max() {
+            let reason = "a message whose subjects and queue groups are too long for another server";
+            if let Some(event) = self.output.record_drop(conn.admission.cid, reason, message.now_ns) {
+                self.events.push(event);
+            }
+            return false;
+        }
+        self.output.ensure_buffer(&mut conn.out);
         if message.header_bytes.is_some() && stripped.is_none() && origin.is_none() {
             conn.out.push(b"H");
             conn.out.push(prefix.get(1..).unwrap_or(&[]));
         } else {
             conn.out.push(prefix);
         }
-        let reply_prefix = if peer.kind == ConnKind::GatewayOut { message.reply_prefix } else { &[] };
         if self.settings.trace && !is_link {
             let names: Vec<&[u8]> = queues.clone().collect();
             self.events.push(trace_forward(
@@ -122,10 +134,13 @@ impl Dispatcher<'_> {
         if pending > YIELD_BYTES.min(pending_max / 2) {
             let old = conn.backlog_pending + conn.in_flight;
             self.output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
-            let is_slow_route = pending > ROUTE_BACKLOG_BYTES
-                && (matches!(conn.kind, ConnKind::Route | ConnKind::Sibling) || conn.admission.natsfleet);
-            if is_slow_route && message.from_kind == ConnKind::JetStream && is_delivery(message.reply) {
-                self.jetstream.record_slow_route(peer.conn);
+            if is_blocked(conn) && is_delivery(message.reply) && message.from_kind != ConnKind::Internal {
+                self.output.record_blocked_delivery(message, peer.conn);
+                // A leafnode or another product's cluster must never be able to pause a whole stream.
+                let may_pause = matches!(conn.kind, ConnKind::Route | ConnKind::Sibling) || conn.admission.natsfleet;
+                if may_pause && message.from_kind == ConnKind::JetStream && pending > overflow_bytes(self.settings) {
+                    self.jetstream.record_overflow(peer.conn);
+                }
             }
             if is_link {
                 if pending > LINK_BACKLOG_BYTES {

@@ -10,7 +10,7 @@
 mod function;
 mod transform;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 pub use transform::{Transform, TransformError};
@@ -192,9 +192,10 @@ fn compile_choices(spec: &MappingSpec, cluster: &[u8]) -> Result<Vec<Choice>, Ma
     let source = || spec.source.clone();
     let mut totals = HashMap::<&[u8], u8>::new();
     let mut transforms = Vec::new();
-    for (at, destination) in spec.destinations.iter().enumerate() {
+    let mut subjects = HashSet::new();
+    for destination in &spec.destinations {
         let DestinationSpec { subject, weight, cluster } = destination;
-        if spec.destinations.iter().take(at).any(|earlier| earlier.subject == *subject) {
+        if !subjects.insert(subject) {
             return Err(MappingError::Duplicate { source: source(), destination: subject.clone() });
         }
         if *weight > WEIGHT_MAX {

@@ -143,9 +143,13 @@ impl Permissions {
                 .is_some_and(|original| self.can_publish(original) && !self.denies_publish(subject))
     }
 
-    /// Whether a hub may be told of interest in `subject`. The MQTT streams may get some of their subjects.
+    /// Whether a hub may be told of interest in `subject`: it may send some of what matches. The MQTT streams may get
+    /// some of their subjects.
     pub(crate) fn leafnode_can_advertise(&self, subject: &[u8]) -> bool {
-        self.can_publish(subject) || (mqtt_original(subject) == Some(b">") && !self.publish_deny.matches(subject))
+        let is_partly_allowed = || self.publish_allow.as_ref().is_some_and(|allow| allow.overlaps(subject));
+        self.can_publish(subject)
+            || (is_partly_allowed() && !self.denies_publish(subject))
+            || (mqtt_original(subject) == Some(b">") && !self.publish_deny.matches(subject))
     }
 
     /// Like `leafnode_can_publish`, for the other direction.

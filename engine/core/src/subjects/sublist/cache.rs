@@ -217,6 +217,11 @@ impl MatchCache {
         self.results.iter().map(|(_, result)| result.plain.len() + result.queues.len())
     }
 
+    /// Iterates over the results that `find` can return.
+    pub(crate) fn results(&self) -> impl Iterator<Item = &MatchResult> {
+        self.by_subject.values().filter_map(|&at| self.results.get(at))
+    }
+
     /// Returns the result with ID `at`.
     #[inline]
     pub fn get(&self, at: u32) -> Option<&MatchResult> {

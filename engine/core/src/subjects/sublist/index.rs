@@ -6,6 +6,7 @@
 use super::trie::WildcardTrie;
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::collections::slab::Slab;
+use crate::invariants::{require, Checked};
 use crate::subjects::subject;
 
 /// The location of a subscription in a `Sublist`.
@@ -115,6 +116,22 @@ impl Sublist {
             self.visit_list(list, &mut visit);
         }
         self.wildcards.for_each_match(subject, &mut |list| self.visit_list(list, &mut visit));
+    }
+
+    /// Returns whether `sub` is at `position`, and a lookup of its own subject finds it.
+    pub(crate) fn holds(&self, subject: &[u8], position: Position, sub: u32) -> bool {
+        let mut is_found = false;
+        self.for_each_match(subject, |subs| is_found |= subs.get(position.index as usize) == Some(&sub));
+        is_found && self.lists.get(position.list).and_then(|list| list.subs.get(position.index as usize)) == Some(&sub)
+    }
+
+    /// Checks the count, and that removals have left nothing behind.
+    pub fn check_invariants(&self) -> Checked {
+        let lengths = || self.lists.iter().map(|(_, list)| list.subs.len());
+        require(lengths().sum::<usize>() == self.count, "a sublist counts its subscriptions")?;
+        require(lengths().all(|length| length > 0), "a subject leaves the sublist with its last subscription")?;
+        let subjects = self.literals.len() + self.wildcards.check_invariants()?;
+        require(subjects == self.lists.len(), "each list of subscriptions has exactly one subject")
     }
 
     fn visit_list(&self, list: u32, visit: &mut impl FnMut(&[u32])) {

@@ -5,6 +5,7 @@
 
 use crate::collections::hash::{BytesMap, SeededState};
 use crate::collections::slab::Slab;
+use crate::invariants::require;
 use crate::subjects::subject;
 
 #[derive(Debug, Default)]
@@ -241,6 +242,14 @@ impl WildcardTrie {
             return;
         }
         self.walk(self.root, Some(subject), visit);
+    }
+
+    /// Checks that the trie has no redundant node. Returns the number of filters.
+    pub(super) fn check_invariants(&self) -> Result<usize, &'static str> {
+        let is_needed = |node: &Node| node.has_list() || !(node.is_leaf() || node.only_child().is_some());
+        let is_compact = self.nodes.iter().all(|(id, node)| id == self.root || is_needed(node));
+        require(is_compact, "a trie node ends a filter or branches")?;
+        Ok(self.nodes.iter().map(|(_, node)| node.exact.iter().chain(&node.full_wildcard).count()).sum())
     }
 
     /// Matches `rest` below `node`. The subscription token limit bounds the recursion depth.

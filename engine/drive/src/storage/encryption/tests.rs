@@ -249,8 +249,8 @@ fn store_loses_only_the_messages_of_a_damaged_frame() {
     file[10 * PAGE + 100] ^= 1;
     fs::write(temp.block(), file).unwrap();
     let mut store = open();
-    let unreadable: Vec<u64> = (1..=100).filter(|&seq| store.message(seq).is_none()).collect();
-    assert_eq!((&unreadable[..], store.lost()), (&[40, 41, 42, 43, 44][..], &unreadable[..]));
+    let unreadable: Vec<u64> = (1..=100).filter(|&seq| store.message(seq).is_err()).collect();
+    assert_eq!((&unreadable[..], store.corrupt()), (&[40, 41, 42, 43, 44][..], &(40..=44).collect()));
     let mut export = store.export(b"").unwrap();
     while store.next_chunk(&mut export, 10_000).unwrap().is_some() {}
 }
@@ -267,7 +267,7 @@ fn open_wal(temp: &TempDir, keys: &Keys) -> (Wal<WalDir>, Recovered) {
     let wal = Wal::open(files, 32 << 10, 5, |event| match event {
         RecoveryEvent::Record(record, _) => found.indexes.push(record.index),
         RecoveryEvent::Corrupt { .. } | RecoveryEvent::Quarantined { .. } => found.is_corrupt = true,
-        RecoveryEvent::TornWrite { .. } => {}
+        RecoveryEvent::TornWrite { .. } | RecoveryEvent::StartsAfter { .. } => {}
     });
     (wal.unwrap(), found)
 }

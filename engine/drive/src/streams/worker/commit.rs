@@ -43,6 +43,7 @@ impl StreamWorker {
         let is_stalled = self.raft.files().writing_for().is_some_and(|duration| duration > STALL_MAX);
         if self.raft.files().wait_for_write(if is_stalled { Duration::MAX } else { Duration::ZERO }) {
             self.exchange.release_taken();
+            self.stall_timer.on_write_end();
         }
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
         self.run_maintenance();
@@ -57,8 +58,11 @@ impl StreamWorker {
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
         self.replicas.flush_outgoing(&self.exchange);
         let is_writing = self.raft.is_writing();
-        if !is_writing {
+        if is_writing {
+            self.stall_timer.on_writing(self.raft.writing_bytes());
+        } else {
             self.exchange.release_taken();
+            self.stall_timer.on_write_end();
         }
         if !self.raft.has_unsynced_removals() {
             self.lifecycle.delete_removed_files(&self.raft);
@@ -97,6 +101,9 @@ impl StreamWorker {
                 self.state = super::State::Halted;
                 return self.events.report_incident(group, &json!({"what": "unknown_format", "index": index}));
             }
+            if !self.can_apply(group, index, &data) {
+                continue;
+            }
             self.replicas.apply(group, index, &data);
             self.scrubber.on_applied(&self.raft, &mut self.replicas, group, data.len());
             self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, data.len());
@@ -106,7 +113,10 @@ impl StreamWorker {
         }
         self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
-            self.handle_role_change(group, role);
+            // The next `Ready` reports that a stopped replica has stepped down.
+            if role != Role::Leader || !self.replicas.get(group).is_some_and(|replica| replica.is_stopped()) {
+                self.handle_role_change(group, role);
+            }
         }
         for (_, request_id, index) in ready.reads.drain(..) {
             self.events.respond(request_id, index.map(|_| "{}".into()).ok_or_else(unavailable));
@@ -117,6 +127,23 @@ impl StreamWorker {
             Event::MembershipChanged { group: change.group, change_id: change.change_id, nodes }
         }));
         ready.notices.drain(..).for_each(|notice| self.handle_notice(&notice));
+    }
+
+    /// Stops the group at an entry that its stream cannot apply. A restart tries again, with a later release perhaps.
+    fn can_apply(&mut self, group: u32, index: u64, data: &[u8]) -> bool {
+        let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.stream().applied() < index) else {
+            return true;
+        };
+        if replica.is_stopped() {
+            return false;
+        }
+        let Err(reason) = replica.stream().check_entry(data) else { return true };
+        replica.stop();
+        self.raft.stop(group, index - 1, self.clock.elapsed_ns());
+        self.direct_gets.remove(&mut self.replicas, group);
+        self.events.report_incident(group, &json!({"what": "stopped", "index": index, "reason": reason}));
+        self.events.report_incident(group, &json!({"what": "unreadable"}));
+        false
     }
 
     fn handle_notice(&mut self, notice: &Notice) {
@@ -143,6 +170,7 @@ impl StreamWorker {
     }
 
     pub(super) fn handle_role_change(&mut self, group: u32, role: Role) {
+        let role = if role == Role::Leader && self.must_wait_to_lead(group) { Role::Follower(None) } else { role };
         let is_leader = role == Role::Leader;
         if group == META {
             if !is_leader {

@@ -8,12 +8,13 @@
 
 mod commands;
 mod commit;
+mod damage;
 #[cfg(test)]
 mod tests;
 mod tracing;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use natsfleet_core::role_link::stream_input;
@@ -30,6 +31,7 @@ use crate::exchange::Exchange;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
+use crate::maintenance::repairs::Repairs;
 use crate::maintenance::scrub::Scrubber;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
@@ -41,15 +43,20 @@ use crate::replication::meta::MetaGroup;
 use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::storage::directories::StreamDirs;
+use crate::storage::manifest::Manifest;
 use crate::storage::reserve::{Reserve, DISK_FULL};
+use crate::storage::stall::{StallGauge, StallTimer};
 use crate::storage::stamp::Stamp;
 use crate::storage::wal::{Raft, WalSize, META};
 use crate::storage::wal_files::WalDir;
 use crate::streams::config::NodeConfig;
+use crate::streams::file_checks::{FileChecks, RepairContext};
 use crate::streams::lifecycle::{final_checkpoints, Lifecycle};
 
 /// Retry interval for deferred work.
 const RETRY_NS: u64 = 500_000_000;
+/// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// The coordinator of the stream worker thread.
 pub(super) struct StreamWorker {
@@ -70,9 +77,12 @@ pub(super) struct StreamWorker {
     membership: MembershipChanges,
     transfers: LeaderTransfers,
     space: DiskSpace,
+    stall_timer: StallTimer,
     checkpoints: Checkpoints,
     scrubber: Scrubber,
+    repairs: Repairs,
     reencryption: Reencryption,
+    file_checks: FileChecks,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
     /// When `run_maintenance` next retries deferred work.
@@ -97,9 +107,11 @@ impl StreamWorker {
         events: Arc<EventQueue>,
         node: &NodeConfig,
     ) -> std::io::Result<Self> {
-        let dirs = StreamDirs::new(&node.directory, node.keys.clone());
+        let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
+        let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest));
         dirs.check_versions()?;
         let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
+        files.manifest = Some(Arc::clone(&manifest));
         files.write_through(node.sync_interval.is_zero());
         let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
@@ -116,14 +128,14 @@ impl StreamWorker {
             raft.renew_identity(0);
             events.warn("the store is a copy; its replicas rejoin their groups under new peer ids".into());
         }
-        // If the WAL has no meta group membership, only the other nodes know it. A node that stopped while joining
-        // must join again.
-        let has_meta_group = recovered.iter().any(|recovered| recovered.group == META && !recovered.members.is_empty());
+        let is_wal_damaged = raft.distrust_damaged_sole_voters(0);
         let recovered = recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
         // Raft was opened at time zero, so the time spent on recovery must not count towards its timeouts.
         let clock = clock.restarted();
         let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
+        let meta = MetaGroup::recover(&mut raft, is_wal_damaged, clock, Arc::clone(&events));
         Ok(Self {
+            file_checks: FileChecks::start(&raft, manifest, dirs.clone(), clock, Arc::clone(&events)),
             raft,
             ready: Ready::default(),
             replicas: Replicas::new(clock, Arc::clone(&events)),
@@ -131,12 +143,14 @@ impl StreamWorker {
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
-            meta: MetaGroup::new(has_meta_group, clock, Arc::clone(&events)),
+            meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
+            repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
             snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
             transfers: LeaderTransfers::new(clock),
             space: DiskSpace::new(clock, Arc::clone(&events)),
+            stall_timer: StallTimer::new(clock),
             checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
             scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
             stamp: Some(stamp),
@@ -172,6 +186,10 @@ impl StreamWorker {
         self.replicas.quotas().led_usage().clone()
     }
 
+    pub(super) fn stall_gauge(&self) -> StallGauge {
+        self.stall_timer.gauge()
+    }
+
     /// Runs until stopped.
     pub(super) fn run(&mut self) {
         self.start_wal_thread();
@@ -187,6 +205,7 @@ impl StreamWorker {
     /// Runs one iteration, waiting up to `timeout` for input.
     fn run_once(&mut self, timeout: Option<Duration>) {
         let inbox = self.exchange.take(timeout);
+        self.stall_timer.on_iteration_start();
         self.replicas.read_clock();
         self.replicas.measure_output(&self.exchange);
         if inbox.stop {
@@ -202,16 +221,17 @@ impl StreamWorker {
         }
         self.tick_streams();
         // Deliver committed messages without waiting for the next fsync.
-        self.replicas.deliver(self.exchange.is_congested());
+        self.replicas.deliver(&self.raft, self.exchange.is_congested());
         self.direct_gets.advance(&mut self.raft, &mut self.replicas);
         self.commit();
         if self.state != State::Halted {
             self.direct_gets.advance(&mut self.raft, &mut self.replicas);
         }
-        self.replicas.deliver(self.exchange.is_congested());
-        let ctx = ReadContext { raft: &self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+        self.replicas.deliver(&self.raft, self.exchange.is_congested());
+        let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
         self.api_reads.advance(ctx, &self.exchange);
         self.replicas.flush_outgoing(&self.exchange);
+        self.stall_timer.on_iteration_end();
     }
 
     /// Returns how long the worker may sleep if no input arrives.
@@ -225,7 +245,7 @@ impl StreamWorker {
             .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
         let deadlines =
             self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
-        let deadlines = deadlines.chain(self.api_reads.due_ns());
+        let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns());
         let deadlines =
             deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
         deadline.into_iter().chain(deadlines).min()
@@ -238,7 +258,7 @@ impl StreamWorker {
                 _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
                 _ if tag == group << stream_input::KIND_BITS | stream_input::API_READ => {
                     let ctx =
-                        ReadContext { raft: &self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+                        ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
                     self.api_reads.receive(ctx, group, batch)
                 }
                 Some(InboundKind::Publish) => self.publish(group, batch),
@@ -307,23 +327,14 @@ impl StreamWorker {
         }
     }
 
-    fn handle_scrub_message(&mut self, sender: &[u8], message: &[u8]) {
-        let reason = "its content is damaged or differs from that of the other replicas";
-        for group in self.scrubber.handle_message(&self.raft, &mut self.replicas, sender, message) {
-            if self.replicas.damaged().contains(&group)
-                && self.lifecycle.rebuild(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, reason)
-            {
-                self.replicas.clear_damaged(group);
-            }
-        }
-    }
-
     /// Returns an error if the stream cannot accept `bytes` of messages now.
     fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
         let replica = self.replicas.get(group).filter(|replica| replica.is_leader())?;
         // The remaining WAL space is reserved for acks and for operations that free space.
         let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
+        let stall = (replica.stream().backlog_bytes() > BACKLOG_BYTES_MAX).then(|| replica.stream().stall()).flatten();
         let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
+        let fault = fault.or(stall.map(|cause| cause.to_string()));
         let (account, config) = (replica.stream().setup().account, replica.stream().config());
         let rejection = self.replicas.quotas().check(account, config.num_replicas, config.storage, bytes);
         if rejection.is_some() || replica.is_in_memory() {
@@ -362,10 +373,12 @@ impl StreamWorker {
             self.membership.has_pending() || !self.replicas.damaged().is_empty() || self.lifecycle.has_diverged();
         let due = has_deferred.then_some(self.retry_due_ns).into_iter().chain(self.snapshots.due_ns());
         due.chain(self.scrubber.due_ns())
+            .chain(self.repairs.due_ns(&self.replicas))
             .chain(self.transfers.due_ns())
             .chain(self.space.due_ns())
             .chain(self.checkpoints.due_ns())
             .chain(self.reencryption.due_ns())
+            .chain([self.file_checks.due_ns()])
             .min()
     }
 
@@ -375,15 +388,29 @@ impl StreamWorker {
         if now_ns >= self.retry_due_ns {
             self.retry_due_ns = now_ns + RETRY_NS;
             self.membership.retry(&mut self.raft, self.clock.elapsed_ns());
-            self.scrubber.request_rebuilds(&self.raft, &mut self.replicas, &mut self.transfers);
+            self.scrubber.request_rebuilds(
+                &self.raft,
+                &mut self.replicas,
+                &mut self.transfers,
+                self.repairs.wanting_rebuild(),
+            );
             self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
         }
+        self.check_files(FileChecks::run);
         self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
-        self.snapshots.start_queued(&mut self.raft, &mut self.replicas);
+        self.run_repairs();
+        self.snapshots.start_queued(&mut self.raft, &mut self.replicas, |raft, replicas, group, node| {
+            self.repairs.permits_snapshot(raft, replicas, group, node)
+        });
         self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
         self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
         let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
         self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
+    }
+
+    fn check_files(&mut self, check: fn(&mut FileChecks, RepairContext<'_>)) {
+        let Self { raft, replicas, lifecycle, snapshots, checkpoints, .. } = self;
+        check(&mut self.file_checks, RepairContext { raft, replicas, lifecycle, snapshots, checkpoints });
     }
 
     fn close(&mut self) {
@@ -397,10 +424,12 @@ impl StreamWorker {
             self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
         }
         self.commit_and_wait();
+        self.check_files(FileChecks::check_all);
         for group in final_checkpoints(&self.replicas) {
             self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
         }
         self.commit_and_wait();
         self.raft.close(self.clock.elapsed_ns());
+        self.check_files(FileChecks::finish);
     }
 }

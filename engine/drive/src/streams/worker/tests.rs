@@ -4,7 +4,9 @@
 
 mod catch_up;
 mod checkpoints;
+mod consumers;
 mod direct_gets;
+mod repairs;
 
 use std::fs;
 use std::path::PathBuf;
@@ -60,6 +62,8 @@ struct Cluster {
     sent: Vec<Sent>,
     /// Size of the last step's packets.
     packet_bytes: usize,
+    /// The nodes that ignore repair requests, as an earlier release does.
+    deaf_to_repairs: Vec<u32>,
     wall_ns: &'static AtomicU64,
 }
 
@@ -80,7 +84,14 @@ impl Cluster {
         let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let directory = std::env::temp_dir().join(format!("nodes-{}-{number}", std::process::id()));
         let wall_ns = Box::leak(Box::new(AtomicU64::new(START_NS)));
-        let mut cluster = Self { wall_ns, directory, members: Vec::new(), sent: Vec::new(), packet_bytes: 0 };
+        let mut cluster = Self {
+            wall_ns,
+            directory,
+            members: Vec::new(),
+            sent: Vec::new(),
+            packet_bytes: 0,
+            deaf_to_repairs: Vec::new(),
+        };
         for _ in 0..count {
             cluster.members.push(Member {
                 worker: None,
@@ -180,6 +191,12 @@ impl Cluster {
         }
         self.packet_bytes = packets.iter().map(|(_, _, payload)| payload.len()).sum();
         for (node, reply, payload) in packets {
+            if self.deaf_to_repairs.contains(&node)
+                && !reply.is_empty()
+                && payload[0] == crate::maintenance::repairs::REQUEST
+            {
+                continue;
+            }
             let member = self.member(node);
             if member.worker.is_some() && !member.is_partitioned {
                 let mut bytes = Vec::new();

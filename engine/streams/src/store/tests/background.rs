@@ -65,7 +65,7 @@ fn store_with(count: usize) -> Store<SlowDisk> {
 fn recover(on_disk: &MemoryBlocks) -> (String, usize) {
     let (mut store, opened) = Store::open(on_disk.clone(), options(false)).unwrap();
     assert!(opened.warnings.iter().all(|warning| warning.starts_with("state.")), "{:?}", opened.warnings);
-    let readable = (1..=store.totals().last_seq).filter(|&seq| store.message(seq).is_some()).count();
+    let readable = (1..=store.totals().last_seq).filter(|&seq| store.message(seq).unwrap().is_some()).count();
     assert_eq!(readable as u64, store.totals().messages);
     (String::from_utf8(opened.extra.unwrap()).unwrap(), readable)
 }

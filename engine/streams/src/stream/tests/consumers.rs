@@ -15,7 +15,7 @@ use crate::stream::{decode_messages, ApiError, Effects, InboundKind, Stream};
 const SECOND: i64 = 1_000_000_000;
 
 impl Harness {
-    fn consumer(&mut self, extra: Value) -> Value {
+    pub(super) fn consumer(&mut self, extra: Value) -> Value {
         let mut config = json!({
             "ack_policy": "explicit", "ack_wait": 30 * SECOND, "max_deliver": -1, "max_ack_pending": 1000, "max_waiting": 4,
         });
@@ -23,7 +23,7 @@ impl Harness {
         self.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap()
     }
 
-    fn pull(&mut self, inbox: &str, body: &str) {
+    pub(super) fn pull(&mut self, inbox: &str, body: &str) {
         self.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.c", inbox, body.as_bytes());
     }
 
@@ -38,7 +38,7 @@ impl Harness {
         self.inject(InboundKind::Ack, &subject, "", payload.as_bytes());
     }
 
-    fn consumer_info(&mut self) -> Value {
+    pub(super) fn consumer_info(&mut self) -> Value {
         self.query(json!({"consumer": {"name": "c"}}))
     }
 
@@ -440,6 +440,18 @@ fn inactive_consumer_is_reported() {
     let mut harness = Harness::new(json!({}));
     harness.consumer(json!({"inactive_threshold": 5 * SECOND}));
     harness.advance(5 * SECOND);
+    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+}
+
+#[test]
+fn inactive_consumer_is_reported_again_after_a_second_at_the_earliest() {
+    let mut harness = Harness::new(json!({}));
+    harness.consumer(json!({"inactive_threshold": 1}));
+    for _ in 0..10 {
+        harness.advance(SECOND / 20);
+    }
+    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+    harness.advance(SECOND);
     assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
 }
 

@@ -3,7 +3,9 @@
 mod batches;
 mod consumers;
 mod dead_letters;
+mod holds;
 mod publish_formats;
+mod refused_entries;
 mod retention;
 mod schedules;
 mod sourcing;
@@ -66,6 +68,7 @@ impl Harness {
             self.stream.tick(self.now_ns, &mut self.out);
             self.out.propose.extend(self.stream.due_schedules(self.now_ns).into_iter().flat_map(|due| due.records));
             self.stream.deliver(self.now_ns, &mut self.out);
+            self.stream.check_consumer_invariants().unwrap();
             if self.out.propose.is_empty() {
                 if self.stream.next_due_ns() != Some(i64::MIN) {
                     return;
@@ -80,8 +83,14 @@ impl Harness {
 
     fn commit(&mut self, entry: EntryBuilder) {
         let data = entry.into_bytes();
+        self.stream.check_entry(&data).unwrap();
         self.stream.apply(self.log.len() as u64 + 1, &data, &mut self.out);
+        self.stream.check_consumer_invariants().unwrap();
         self.log.push(data);
+        // The check is linear, which would make the tests with many messages quadratic.
+        if self.stream.messages() < 200 || self.log.len().is_power_of_two() {
+            assert_eq!(self.stream.store().check_invariants(), Ok(()));
+        }
     }
 
     fn advance(&mut self, ns: i64) {
@@ -149,7 +158,7 @@ impl Harness {
     }
 
     fn headers(&mut self, seq: u64) -> String {
-        self.stream.contents.store_mut().message(seq).map(|message| text(message.headers)).unwrap_or_default()
+        self.stream.contents.store_mut().message(seq).unwrap().map(|message| text(message.headers)).unwrap_or_default()
     }
 
     fn inject(&mut self, kind: InboundKind, subject: &str, reply: &str, payload: &[u8]) {
@@ -166,7 +175,7 @@ impl Harness {
     fn stored(&mut self) -> Vec<(u64, String)> {
         let last = self.stream.contents.store_mut().totals().last_seq;
         (0..=last)
-            .filter_map(|seq| self.stream.contents.store_mut().message(seq).map(|m| (seq, text(m.payload))))
+            .filter_map(|seq| self.stream.contents.store_mut().message(seq).unwrap().map(|m| (seq, text(m.payload))))
             .collect()
     }
 
@@ -284,13 +293,13 @@ fn expiry_leaves_subject_delete_marker() {
     }));
     harness.publish("a.1", "x");
     harness.advance(10 * SECOND);
-    let message = harness.stream.contents.store_mut().message(2).unwrap();
+    let message = harness.stream.contents.store_mut().message(2).unwrap().unwrap();
     let want = "NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: 1m0s\r\nNats-Rollup: sub\r\n\r\n";
     assert_eq!((text(message.subject), text(message.headers)), ("a.1".into(), want.into()));
     harness.advance(60 * SECOND);
     assert_eq!(harness.state()["messages"], json!(0));
     harness.publish_with("a.2", &["A: b", "Nats-TTL: 5"], "x");
-    let message = harness.stream.contents.store_mut().message(3).unwrap();
+    let message = harness.stream.contents.store_mut().message(3).unwrap().unwrap();
     assert_eq!(text(message.headers), "NATS/1.0\r\nA: b\r\nNats-TTL: 60\r\n\r\n");
 }
 
@@ -459,4 +468,15 @@ proptest! {
         harness.stream.apply(1, &entry, &mut harness.out);
         harness.stream.apply(2, &data, &mut harness.out);
     }
+}
+
+#[test]
+fn list_of_deleted_sequences_is_bounded() {
+    let mut harness = Harness::new(json!({}));
+    harness.publish("a.1", "first");
+    harness.stream.contents.store_mut().skip_to(1 << 50);
+    harness.publish("a.1", "last");
+    let state = harness.state();
+    let deleted = state["deleted"].as_array().unwrap();
+    assert_eq!((deleted.len(), &deleted[0], &state["num_deleted"]), (1_000_000, &json!(2), &json!((1_u64 << 50) - 1)));
 }

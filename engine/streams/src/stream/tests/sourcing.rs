@@ -67,6 +67,23 @@ fn recreated_consumer_is_reported_as_gap() {
 }
 
 #[test]
+fn repeated_message_needs_no_space_and_a_reused_sequence_is_reported() {
+    let mut harness = Harness::new(json!({"sources": [{"name": "O"}]}));
+    attach(&mut harness);
+    send(&mut harness, 3, 1, "three");
+    send(&mut harness, 7, 2, "seven");
+    attach(&mut harness);
+    let repeated = InboundMessage { subject: b"$JS.M.x", reply: b"$JS.ACK.O.h.1.3.1.30.1@s", ..Default::default() };
+    let full = crate::error_codes::ErrorCode::StoreFailed.into();
+    harness.stream.reject_sourced(&repeated, &full, harness.now_ns, &mut harness.out);
+    receive(&mut harness, "$JS.ACK.O.h.1.4.2.71.5@s", "", "four");
+    harness.run();
+    assert_eq!(harness.events(), [json!({"what": "origin_lost_tail", "source": 0, "stream_seq": 3})]);
+    let info = info(&mut harness);
+    assert_eq!((&info["lag"], &info["error"], harness.stored().len()), (&json!(6), &Value::Null, 2));
+}
+
+#[test]
 fn sourced_message_has_source_header() {
     let source = json!({"name": "O", "subject_transforms": [{"src": "s.>", "dest": "t.>"}]});
     let mut harness = Harness::new(json!({"sources": [source]}));
@@ -155,4 +172,29 @@ fn counter_copied_by_format_1_is_not_counted_twice() {
     deliver(&mut harness, 2, headers, r#"{"val":"10"}"#);
     harness.run();
     assert_eq!(harness.stored()[1].1, r#"{"val":"10"}"#);
+}
+
+#[test]
+fn source_is_found_by_its_configuration_in_any_encoding() {
+    let sources = ["A", "B"].map(|api| json!({"name": "O", "external": {"api": api, "deliver": ""}}));
+    let mut harness = Harness::new(json!({"sources": sources}));
+    let mut find = |like: Value| harness.query(json!({"copies": {"like": like}}))["copies"].take();
+    let found = find(json!({"external": {"deliver": "", "api": "B"}, "name": "O"}));
+    assert_eq!((&found[0]["config"], &found[1]), (&sources[1], &Value::Null));
+    assert_eq!(find(json!({"name": "O"})), json!([]));
+}
+
+#[test]
+fn blocked_source_continues_after_an_update_moves_it() {
+    let mut harness = full_after_two("sources");
+    harness.run();
+    let mut config = serde_json::to_value(harness.stream.config()).unwrap();
+    config["sources"] = json!([{"name": "N"}, {"name": "O"}]);
+    harness.command(json!({"update": config})).unwrap();
+    deliver(&mut harness, 6, "", "6");
+    for stored in [[3, 4], [5, 6]] {
+        harness.command(json!({"purge": {}})).unwrap();
+        harness.run();
+        assert_eq!(harness.seqs(), stored);
+    }
 }

@@ -198,3 +198,10 @@ def test_cluster_name_change_is_rejected() -> None:
 def test_reply_prefix_matches_nats_server() -> None:
     server_id = "NCVWILZDXTX4HA6IOC4VEBGMKDPPWFQWXL2P2SAN5UBGLKCSJUGR2XWC"
     assert gateway_reply_prefix(cluster="GA", server_id=server_id) == b"_GR_.F2cAWZ.oWbmdX."
+
+
+def test_addresses_that_a_cluster_no_longer_advertises_are_forgotten() -> None:
+    remotes = clusters(GB="nats://10.0.0.1:7222")
+    remotes.join(outbound(5, "GB", "10.0.0.2:7222", "10.0.0.3:7222"))
+    remotes.handle_info(5, outbound(5, "GB", "10.0.0.3:7222", "10.0.0.4:7222").info)
+    assert remotes.addresses("GB") == ("10.0.0.1:7222", "10.0.0.3:7222", "10.0.0.4:7222")

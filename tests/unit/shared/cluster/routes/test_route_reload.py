@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from services.shared.cluster.compression import needs_reconnect
+from services.shared.cluster.links.backoff import retry_after_s
 from services.shared.cluster.routes.actions import Drop
-from services.shared.cluster.routes.backoff import retry_after_s
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.protocol import parse_connect
 from services.shared.cluster.routes.reload import diff_routes

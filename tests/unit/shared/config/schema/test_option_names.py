@@ -50,16 +50,14 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "websocket authorization": listener._AUTHORIZATION_RULES,
     "mqtt": mqtt._RULES,
 }
-NATSFLEET_ONLY = {"fleet"}
+NATSFLEET_ONLY = {"top level": {"fleet"}, "gateway": {"ping_interval", "ping_max"}, "websocket": {"proxy_protocol"}}
 
 
 @pytest.mark.parametrize("block", NAMES)
 def test_tables_match_nats_server_options(block: str) -> None:
     unsupported = set(UNSUPPORTED.get(block, ()))
     assert not unsupported & set(SUPPORTED[block])
-    assert unsupported | set(SUPPORTED[block]) == set(NAMES[block]) | (
-        NATSFLEET_ONLY if block == "top level" else set()
-    )
+    assert unsupported | set(SUPPORTED[block]) == set(NAMES[block]) | NATSFLEET_ONLY.get(block, set())
 
 
 @pytest.mark.parametrize("name", sorted(UNSUPPORTED["jetstream"]))

@@ -1,0 +1,85 @@
+//! Tells consumers which of their destinations are behind a blocked link (ADR-0045).
+
+use crate::engine::Engine;
+use crate::protocol::hold::{DestinationHash, HoldTarget};
+use crate::protocol::server::RoutedMessage;
+use crate::protocol::{push_tail, ConnKind, Message};
+use crate::routing::ack_subject;
+use crate::routing::holds::{ConsumerAddress, HoldNotice, SubscriptionChange};
+
+impl Engine {
+    /// Holds the destination of a delivery that came from `slot` and has just been queued on blocked links.
+    #[cold]
+    pub(super) fn hold_destination(&mut self, slot: u32, delivery: &RoutedMessage<'_>, now_ns: u64) {
+        let blocked = self.conns.take_blocked_deliveries();
+        let Some(account) = self.conns.account_of(&self.accounts, slot, delivery.account) else { return };
+        let is_local = self.conns.get(slot).is_some_and(|conn| conn.kind == ConnKind::JetStream);
+        let Some(HoldTarget { subject, seq }) = HoldTarget::from_ack_subject(ack_subject(delivery.reply)) else {
+            return;
+        };
+        let to = ConsumerAddress { account, subject, is_local };
+        let destination = DestinationHash::of(delivery.subject);
+        for blocked in blocked {
+            self.holds.hold(blocked, to.clone(), (destination, seq), &mut self.rng, now_ns);
+        }
+        self.send_hold_notices(now_ns);
+    }
+
+    /// Reviews the holds after a local or remote subscription to `filter` is added or removed.
+    #[inline]
+    pub(super) fn review_holds(&mut self, account: u32, filter: &[u8], change: SubscriptionChange) {
+        if self.holds.is_empty() {
+            return;
+        }
+        self.holds.release_relieved(account, filter, change);
+        for (exporter, remote) in self.accounts.exporter_subjects(account, filter) {
+            self.holds.release_relieved(exporter, &remote, change);
+        }
+    }
+
+    pub(super) fn tick_holds(&mut self, now_ns: u64) {
+        self.holds.tick(&self.conns, now_ns);
+        self.send_hold_notices(now_ns);
+    }
+
+    fn send_hold_notices(&mut self, now_ns: u64) {
+        for HoldNotice { to, message } in self.holds.take_notices() {
+            let payload = message.encode();
+            let size = payload.len().to_string();
+            let mut tail = Vec::new();
+            push_tail(&mut tail, b"", size.as_bytes(), &payload);
+            if to.is_local {
+                // Subscribers of a wildcard need not see what stays within the node.
+                if let Some((link, account)) = self.jetstream.slot().zip(self.accounts.get(to.account)) {
+                    self.conns.send(link, &[b"RMSG ", &*account.name, b" ", &to.subject, b" ", &tail].concat());
+                }
+                continue;
+            }
+            let message = Message {
+                from: self.conns.internal_slot(),
+                from_cid: 0,
+                from_kind: ConnKind::Internal,
+                cluster: 0,
+                queue_filter: None,
+                is_stream_output: true,
+                echo: false,
+                is_imported: false,
+                account: to.account,
+                subject: &to.subject,
+                reply: &[],
+                gateway_reply: &[],
+                reply_prefix: &[],
+                header_bytes: None,
+                sizes: size.as_bytes(),
+                body: &payload,
+                tail: &tail,
+                borrow_at: None,
+                now_ns,
+            };
+            // Like an ack, it reaches a consumer in another account through a service import.
+            let matched = self.match_subject(to.account, &to.subject);
+            self.deliver_with_imports(&message, matched);
+            self.run_deferred();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The destinations that a consumer must not deliver to while a link on their way is blocked (ADR-0045).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natsfleet_core::protocol::hold::{DestinationHash, HoldMessage, HOLD_LEASE_NS};
+
+use super::pull::NEVER;
+use super::{Consumer, RecentDeliveries};
+
+/// Further holds on one consumer are ignored.
+const HOLDS_MAX: usize = 4096;
+
+#[derive(Debug, Clone, Copy)]
+struct Hold {
+    destination: DestinationHash,
+    until_ns: i64,
+}
+
+/// The holds of all routers on one consumer.
+#[derive(Debug, Default)]
+pub(super) struct Holds {
+    by_id: BTreeMap<u64, Hold>,
+    /// The destination and ID of each hold.
+    by_destination: BTreeSet<(DestinationHash, u64)>,
+    /// No hold expires before this time.
+    due_ns: i64,
+}
+
+impl Holds {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn covers(&self, inbox: &[u8]) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let destination = DestinationHash::of(inbox);
+        self.by_destination.range((destination, 0)..=(destination, u64::MAX)).next().is_some()
+    }
+
+    pub(super) fn due_ns(&self) -> i64 {
+        if self.is_empty() {
+            NEVER
+        } else {
+            self.due_ns
+        }
+    }
+
+    fn insert(&mut self, id: u64, hold: Hold) {
+        self.remove(id);
+        if self.by_id.len() < HOLDS_MAX {
+            self.due_ns = self.due_ns().min(hold.until_ns);
+            self.by_destination.insert((hold.destination, id));
+            self.by_id.insert(id, hold);
+        }
+    }
+
+    fn renew(&mut self, id: u64, until_ns: i64) {
+        if let Some(hold) = self.by_id.get_mut(&id) {
+            hold.until_ns = until_ns;
+        }
+    }
+
+    fn remove(&mut self, id: u64) {
+        if let Some(hold) = self.by_id.remove(&id) {
+            self.by_destination.remove(&(hold.destination, id));
+        }
+    }
+
+    fn expire(&mut self, now_ns: i64) {
+        self.by_id.retain(|_, hold| hold.until_ns > now_ns);
+        self.by_destination.retain(|(_, id)| self.by_id.contains_key(id));
+        self.due_ns = self.by_id.values().map(|hold| hold.until_ns).min().unwrap_or(NEVER);
+    }
+}
+
+impl Consumer {
+    pub(super) fn handle_hold(&mut self, message: HoldMessage, recent: &RecentDeliveries, now_ns: i64) {
+        let until_ns = now_ns.saturating_add(HOLD_LEASE_NS as i64);
+        match message {
+            HoldMessage::Hold { id, destination, seq } => {
+                let destination = self.original_inbox(destination, seq, recent).unwrap_or(destination);
+                self.leader.holds.insert(id, Hold { destination, until_ns });
+            }
+            HoldMessage::Renew { id } => return self.leader.holds.renew(id, until_ns),
+            HoldMessage::Release { id } => self.leader.holds.remove(id),
+        }
+        self.mark_held_requests();
+    }
+
+    /// Returns the inbox of the request that got `seq`, if an import or a mapping has turned it into `seen` on the way.
+    fn original_inbox(&self, seen: DestinationHash, seq: u64, recent: &RecentDeliveries) -> Option<DestinationHash> {
+        let waiting = &self.leader.waiting.list;
+        if waiting.is_empty() || waiting.iter().any(|request| DestinationHash::of(&request.inbox) == seen) {
+            return None;
+        }
+        let number = recent.latest_of(self.number, seq)?.request;
+        waiting.iter().find(|request| request.number == number).map(|request| DestinationHash::of(&request.inbox))
+    }
+
+    /// Drops the holds that their routers have stopped renewing.
+    pub(super) fn expire_holds(&mut self, now_ns: i64) {
+        if self.leader.holds.due_ns() <= now_ns {
+            self.leader.holds.expire(now_ns);
+            self.mark_held_requests();
+        }
+    }
+
+    /// Returns whether every destination is held.
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        !self.leader.holds.is_empty()
+            && (self.config.is_push() || self.leader.waiting.list.iter().all(|request| request.is_held))
+    }
+
+    fn mark_held_requests(&mut self) {
+        for request in &mut self.leader.waiting.list {
+            request.is_held = self.leader.holds.covers(&request.inbox);
+        }
+    }
+}

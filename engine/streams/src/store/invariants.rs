@@ -1,0 +1,102 @@
+//! The rules that a store keeps between any two calls. Tests, simulators and fuzzers check them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::files::{BlockStorage, FileName};
+use super::record::BLOCK_HEADER_BYTES;
+use super::segment::{Segment, SLOTS_MAX};
+use super::subjects::{SubjectId, NONE};
+use super::Store;
+
+fn require(holds: bool, rule: &'static str) -> Result<(), &'static str> {
+    holds.then_some(()).ok_or(rule)
+}
+
+fn live_slots(segment: &Segment) -> impl Iterator<Item = usize> + '_ {
+    (0..segment.slots()).filter(|&slot| segment.subject(slot) != NONE)
+}
+
+fn check_segment(segment: &Segment) -> Result<(), &'static str> {
+    let slots = segment.slots();
+    let sparse = segment.sparse.iter().flat_map(|sparse| [&sparse.seq_deltas, &sparse.lengths]);
+    let mut columns = [&segment.offsets, &segment.links].into_iter().chain(sparse);
+    require(slots <= SLOTS_MAX && columns.all(|column| column.len() == slots), "an index has one value per slot")?;
+    require((1..slots).all(|slot| segment.seq(slot - 1) < segment.seq(slot)), "the sequences of a block ascend")?;
+    require(!segment.indexed || segment.sparse.is_none(), "only a dense index has a file")?;
+    let (mut count, mut bytes, mut end) = (0, 0, BLOCK_HEADER_BYTES as u32);
+    for slot in live_slots(segment) {
+        let (offset, length) = segment.extent(slot);
+        require(slot >= segment.head as usize, "no live slot precedes the head")?;
+        require(length == 0 || offset >= end, "records do not overlap")?;
+        (count, bytes, end) = (count + 1, bytes + u64::from(length), end.max(offset + length));
+    }
+    require(end <= segment.end, "records lie inside their block")?;
+    require((count, bytes) == (segment.live, segment.live_bytes), "a block's totals are those of its live slots")
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Returns the first broken rule, if any. It reads no file, and takes time proportional to the number of messages.
+    pub fn check_invariants(&self) -> Result<(), &'static str> {
+        self.segments.iter().try_for_each(check_segment)?;
+        self.check_totals()?;
+        self.check_subjects()?;
+        self.check_blocks()?;
+        self.check_damage()
+    }
+
+    fn check_totals(&self) -> Result<(), &'static str> {
+        let (totals, segments) = (self.totals, &self.segments);
+        let mut pairs = segments.iter().zip(segments.iter().skip(1));
+        require(pairs.all(|(one, next)| one.end_seq() <= next.first), "blocks are in sequence order")?;
+        require(segments.back().is_none_or(|last| last.end_seq() <= totals.last_seq + 1), "no slot follows last_seq")?;
+        let messages: u64 = segments.iter().map(|segment| u64::from(segment.live)).sum();
+        require(messages == totals.messages, "the message count is that of the live slots")?;
+        let bytes: u64 = segments.iter().map(|segment| segment.live_bytes).sum();
+        require(self.options.in_memory || bytes == totals.bytes, "the byte count is that of the live records")?;
+        let first_seq = self.next_from(0).unwrap_or(totals.last_seq + 1);
+        require(totals.first_seq == first_seq, "first_seq is the first message, or follows last_seq")
+    }
+
+    fn check_subjects(&self) -> Result<(), &'static str> {
+        let mut found: BTreeMap<SubjectId, [u64; 3]> = BTreeMap::new();
+        for segment in &self.segments {
+            for slot in live_slots(segment) {
+                let (id, seq) = (segment.subject(slot), segment.seq(slot));
+                let [_, last, count] = found.entry(id).or_insert([seq, seq, 0]);
+                require(*count == 0 || self.follow_links(id, *last) == Some(seq), "links skip no message")?;
+                (*last, *count) = (seq, *count + 1);
+            }
+        }
+        let listed = self.subjects.iter().map(|(id, subject)| (id, [subject.first, subject.last, subject.count]));
+        require(listed.eq(found.iter().map(|(id, values)| (*id, *values))), "a subject's totals match its slots")?;
+        let is_interned = self.subjects.iter().all(|(id, subject)| self.subjects.find(subject.name()) == Some(id));
+        require(is_interned && self.subjects.len() == found.len(), "exactly the subjects with messages are interned")
+    }
+
+    fn check_blocks(&self) -> Result<(), &'static str> {
+        let blocks: BTreeSet<u64> = self.segments.iter().map(|segment| segment.block).collect();
+        require(blocks.len() == self.segments.len(), "each block has one index")?;
+        require(blocks.last().is_none_or(|&last| last < self.next_block), "block numbers are not reused")?;
+        let is_needed = |name: FileName| match name {
+            FileName::Block(block) | FileName::Compressed(block) => {
+                blocks.contains(&block) && name == self.file_of(block)
+            }
+            FileName::Index(block) => self.segments.iter().any(|segment| segment.block == block && segment.indexed),
+            FileName::State(_) => true,
+        };
+        require(!self.obsolete.iter().any(|&(name, _)| is_needed(name)), "no file in use awaits deletion")?;
+        let is_last = self.segments.back().is_some_and(|last| last.block == self.tail.block && !last.indexed);
+        require(!self.has_active_block || is_last, "the write buffer belongs to the last block")
+    }
+
+    fn check_damage(&self) -> Result<(), &'static str> {
+        let (unreadable, exists) = (self.unreadable(), |seq: u64| self.subject_of(seq).is_some());
+        require(unreadable.iter().all(exists), "an unreadable message stays in the index")?;
+        require(self.damage.corrupt.intersection(&self.damage.faulted).is_empty(), "a read error is not damage")?;
+        let is_replacement = |&seq: &u64| exists(seq) && !unreadable.contains(seq);
+        require(self.copies.keys().all(is_replacement), "a copy makes an existing message readable")?;
+        let mut lost = self.lost.seqs.ranges();
+        let is_removed = lost.all(|range| self.next_from(*range.start()).is_none_or(|seq| seq > *range.end()));
+        require(is_removed, "a lost message is not in the index")
+    }
+}

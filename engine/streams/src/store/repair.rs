@@ -1,0 +1,225 @@
+//! Replaces damaged records with copies from other replicas, and records the messages that none could supply.
+//!
+//! A copy is readable as soon as it is accepted. Its block is then replaced atomically by one with the same number and
+//! layout, so both checkpoints stay valid and a crash leaves either the old file or the new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::compression::compress_block;
+use super::damage::{Examined, UNKNOWN_SUBJECT};
+use super::files::{BlockStorage, FileName, StorageError};
+use super::record::{self, Message, BLOCK_HEADER_BYTES};
+use super::{SeqSet, Store};
+use crate::encoding::binary::Reader;
+
+/// The messages that committed entries have declared lost.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lost {
+    /// Their sequences.
+    pub seqs: SeqSet,
+    /// Their total size, as far as it was known.
+    pub bytes: u64,
+}
+
+impl Lost {
+    const VERSION: u8 = 1;
+
+    /// Writes nothing if nothing is lost.
+    pub(super) fn save(&self, out: &mut Vec<u8>) {
+        if !self.seqs.is_empty() {
+            out.push(Self::VERSION);
+            out.extend_from_slice(&self.bytes.to_le_bytes());
+            self.seqs.write(out);
+        }
+    }
+
+    pub(super) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        if rest.u8() == Some(Self::VERSION) {
+            self.bytes = rest.u64()?;
+            self.seqs.add_all(&SeqSet::read(rest)?);
+        }
+        Some(())
+    }
+}
+
+/// A copy has another subject or size than the index says, so it is not this replica's message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CopyMismatch;
+
+/// A block file that was replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepairedBlock {
+    /// The file.
+    pub file: FileName,
+    /// The number of records that were replaced.
+    pub messages: u64,
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Returns the messages that were declared lost since the stream was last emptied by a purge.
+    pub fn lost(&self) -> &Lost {
+        &self.lost
+    }
+
+    /// Records those of `seqs` that exist as lost, quarantines their blocks and returns them for the caller to remove.
+    pub(crate) fn record_loss(&mut self, seqs: &SeqSet) -> SeqSet {
+        let (mut found, mut blocks) = (SeqSet::default(), BTreeMap::new());
+        for range in seqs.ranges() {
+            let live = std::iter::successors(self.next_from(*range.start()), |&seq| self.next_from(seq + 1));
+            live.take_while(|seq| seq <= range.end()).for_each(|seq| found.insert(seq));
+        }
+        for seq in found.iter() {
+            let Some((at, slot)) = self.locate(seq) else { continue };
+            self.lost.bytes += self.accounted_size(at, slot);
+            blocks.entry(self.segments[at].block).or_insert(seq);
+        }
+        for (block, seq) in blocks {
+            let name = self.file_of(block);
+            match self.blocks.quarantine(name, seq) {
+                Ok(()) | Err(StorageError::Missing) => {}
+                Err(error) => self.damage.findings.push(format!("{name} could not be quarantined: {error}")),
+            }
+        }
+        self.lost.seqs.add_all(&found);
+        found
+    }
+
+    /// Takes a copy of a message that cannot be read. Ignores that of any other message.
+    pub fn accept_copy(&mut self, message: Message<'_>) -> Result<(), CopyMismatch> {
+        let seq = message.seq;
+        let is_wanted = self.damage.corrupt.contains(seq) || self.damage.faulted.contains(seq);
+        let Some((at, slot)) = self.locate(seq).filter(|_| is_wanted) else { return Ok(()) };
+        let (record, (_, length)) = (record::encode(message), self.segments[at].extent(slot));
+        let subject = self.subject_name_of(seq);
+        if subject != Some(UNKNOWN_SUBJECT) && (subject != Some(message.subject) || record.len() != length as usize) {
+            return Err(CopyMismatch);
+        }
+        self.damage.forget(seq);
+        self.copies.insert(seq, record);
+        Ok(())
+    }
+
+    /// Returns the size of the copies that are not on disk yet.
+    pub fn copied_bytes(&self) -> usize {
+        self.copies.values().map(Vec::len).sum()
+    }
+
+    /// Returns the blocks that `repair_block` should replace. One that still lacks copies counts only if `partly` is set.
+    pub fn repairable_blocks(&self, partly: bool) -> Vec<u64> {
+        let mut blocks: BTreeSet<u64> = self.damage.broken.clone();
+        let mut next = self.copies.keys().next();
+        while let Some(segment) = next.and_then(|&seq| self.locate(seq)).map(|(at, _)| &self.segments[at]) {
+            let lacks = |seqs: &SeqSet| seqs.next_from(segment.first).is_some_and(|seq| seq < segment.end_seq());
+            match partly || !(lacks(&self.damage.corrupt) || lacks(&self.damage.faulted)) {
+                true => blocks.insert(segment.block),
+                false => blocks.remove(&segment.block),
+            };
+            next = self.copies.range(segment.end_seq()..).next().map(|(seq, _)| seq);
+        }
+        // Replacing a file without any copy for it would only hide the damage.
+        let can_improve = |block: &u64| {
+            let Some(segment) = self.position_of(*block).map(|at| &self.segments[at]) else { return true };
+            self.copies.range(segment.first..segment.end_seq()).next().is_some()
+                || self.damage.corrupt.next_from(segment.first).is_none_or(|seq| seq >= segment.end_seq())
+        };
+        blocks.into_iter().filter(|block| !self.damage.suspects.contains(block)).filter(can_improve).collect()
+    }
+
+    /// Durably writes the copies for a block into it. Returns `None` if the file turned out not to need it.
+    pub fn repair_block(&mut self, block: u64) -> Result<Option<RepairedBlock>, StorageError> {
+        let Some(examined) = self.examine_for_repair(block)? else {
+            self.damage.broken.remove(&block);
+            return Ok(None);
+        };
+        let Examined { image, unreadable } = examined;
+        let (copied, missing): (Vec<_>, Vec<_>) = unreadable.iter().partition(|one| self.copies.contains_key(&one.seq));
+        if let Some(error) = missing.iter().find_map(|one| one.system_error.clone()) {
+            // The new file would lack a record that may be intact in the old one.
+            return Err(StorageError::Unavailable(error));
+        }
+        if copied.is_empty() && !(missing.is_empty() && self.damage.broken.contains(&block)) {
+            return Ok(None);
+        }
+        let seqs: Vec<u64> = copied.iter().map(|one| one.seq).collect();
+        self.index_copies(&seqs)?;
+        let (file, bytes) = (self.file_of(block), self.patch(block, image.bytes, &seqs));
+        match file {
+            FileName::Compressed(_) => self.blocks.replace(file, &compress_block(&bytes))?,
+            _ => self.blocks.replace(file, &bytes)?,
+        }
+        self.pages.invalidate(block);
+        self.damage.broken.remove(&block);
+        self.sync_failed.retain(|failed| *failed != block);
+        if let Some(at) = self.position_of(block).filter(|_| self.damage.system_error.is_some()) {
+            // Readers need the copies for as long as the new file cannot be read either.
+            if let Some(error) = self.examine(at)?.unreadable.into_iter().find_map(|one| one.system_error) {
+                return Err(StorageError::Unavailable(error));
+            }
+        }
+        seqs.iter().for_each(|seq| _ = self.copies.remove(seq));
+        Ok(Some(RepairedBlock { file, messages: seqs.len() as u64 }))
+    }
+
+    /// Examines a block, and closes it if it is active and needs repair. Returns `None` if the store no longer has it.
+    fn examine_for_repair(&mut self, block: u64) -> Result<Option<Examined>, StorageError> {
+        let Some(at) = self.position_of(block) else { return Ok(None) };
+        let examined = self.examine(at)?;
+        let is_active = self.has_active_block && self.tail.block == block;
+        let is_buffered = is_active || self.unwritten_tails.iter().any(|tail| tail.block == block);
+        if !is_buffered || (examined.unreadable.is_empty() && !self.damage.broken.contains(&block)) {
+            return Ok(Some(examined));
+        }
+        self.flush();
+        self.write_error.clone().map_or(Ok(()), Err)?;
+        if let Some(at) = self.position_of(block).filter(|_| is_active) {
+            // This takes copies of what the write buffer has and the file has not.
+            self.examine(at)?;
+            self.seal();
+        }
+        self.position_of(block).map(|at| self.examine(at)).transpose()
+    }
+
+    /// Fills in the subject and the place of those copies whose index entry was damaged too.
+    fn index_copies(&mut self, seqs: &[u64]) -> Result<(), StorageError> {
+        let Some(unknown) = self.subjects.find(UNKNOWN_SUBJECT) else { return Ok(()) };
+        let mut result = Ok(());
+        for &seq in seqs {
+            let Some((at, slot)) = self.locate(seq).filter(|_| self.subject_of(seq) == Some(unknown)) else { continue };
+            let Some(record) = self.copies.get(&seq) else { continue };
+            let Some(message) = record::read(record) else { continue };
+            if self.segments[at].fill_slot(slot, self.subjects.intern(message.subject), record.len() as u32) {
+                self.totals.bytes += record.len() as u64;
+            } else {
+                result = Err(StorageError::Failed(format!("the copy of message {seq} does not fit into its block")));
+            }
+        }
+        self.rebuild_subject_links();
+        result
+    }
+
+    /// Puts the copies of `seqs` into the content of their block, and chains all intact records anew.
+    fn patch(&self, block: u64, mut bytes: Vec<u8>, seqs: &[u64]) -> Vec<u8> {
+        // An earlier checkpoint may need records that have been removed since.
+        let (mut records, mut at) = (BTreeMap::new(), BLOCK_HEADER_BYTES);
+        while let Some((start, _)) = record::search(&bytes, block, at, 1..self.totals.last_seq + 1) {
+            at = start + record::length(&bytes[start..]);
+            records.insert(start, at);
+        }
+        for seq in seqs {
+            let Some((at, slot)) = self.locate(*seq) else { continue };
+            let Some(message) = self.copies.get(seq).and_then(|record| record::read(record)) else { continue };
+            let (mut record, start) = (Vec::new(), self.segments[at].extent(slot).0 as usize);
+            record::push(&mut record, block, &mut 0, message);
+            let end = start + record.len();
+            let Some(place) = bytes.get_mut(start..end) else { continue };
+            place.copy_from_slice(&record);
+            while let Some((&other, _)) = records.range(..end).next_back().filter(|(_, &other_end)| other_end > start) {
+                records.remove(&other);
+            }
+            records.insert(start, end);
+        }
+        bytes[..BLOCK_HEADER_BYTES].copy_from_slice(&record::block_header(block).0);
+        records.into_iter().for_each(|(start, end)| record::rechain(&mut bytes[start - 4..end]));
+        bytes
+    }
+}

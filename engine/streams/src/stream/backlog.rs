@@ -1,0 +1,105 @@
+//! Committed entries that wait because one of them needs a message that cannot be read.
+
+use std::collections::VecDeque;
+
+use super::apply::Cursor;
+use super::loss::Loss;
+use super::Stream;
+use crate::api::Effects;
+use crate::store::{BlockStorage, SeqSet, Store, Unreadable};
+
+/// The entries that are committed but not applied. Empty unless the stream is stalled.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    entries: VecDeque<(u64, Vec<u8>)>,
+    bytes: usize,
+    /// How much of the first entry is applied, and what keeps it from going on.
+    cursor: Cursor,
+    cause: Option<Unreadable>,
+    /// The losses that these entries declare.
+    losses: Vec<Loss>,
+    /// Entries are applied without the messages that cannot be read.
+    passes_unreadable: bool,
+}
+
+impl Backlog {
+    fn push(&mut self, index: u64, data: &[u8]) {
+        if self.entries.back().is_none_or(|(last, _)| *last < index) {
+            self.losses.extend(Loss::find(data));
+            self.bytes += data.len();
+            self.entries.push_back((index, data.to_vec()));
+        }
+    }
+
+    /// Returns the messages without which entry `index` may go on, if they include the one at `seq`.
+    ///
+    /// The declaration of a loss follows the entry that waits for the message, so it takes effect early. That is safe
+    /// only if no replica had applied that entry, with the message.
+    fn dispensable(&self, index: u64, seq: u64, store: &Store<impl BlockStorage>) -> Option<SeqSet> {
+        if self.passes_unreadable {
+            let mut seqs = store.unreadable();
+            seqs.insert(seq);
+            return Some(seqs);
+        }
+        let loss = self.losses.iter().find(|loss| loss.applied_max < index && loss.seqs.contains(seq));
+        loss.map(|loss| loss.seqs.clone())
+    }
+}
+
+impl<B: BlockStorage> Stream<B> {
+    /// Applies a committed entry. If it needs a message that cannot be read, it and all later entries are kept until
+    /// [`crate::repair::Repair`] has dealt with that message.
+    pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
+        self.leader.set_record_backlog(false);
+        if self.backlog.entries.is_empty() {
+            let mut cursor = Cursor::default();
+            let Err(cause) = self.apply_from(index, data, &mut cursor, out) else { return };
+            (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
+        }
+        let losses = self.backlog.losses.len();
+        self.backlog.push(index, data);
+        if self.backlog.losses.len() > losses || self.backlog.passes_unreadable {
+            self.resume(out);
+        }
+    }
+
+    /// Applies as many of the waiting entries as it can.
+    pub(crate) fn resume(&mut self, out: &mut Effects) {
+        while let Some((index, data)) = self.backlog.entries.pop_front() {
+            let mut cursor = std::mem::take(&mut self.backlog.cursor);
+            while let Err(cause) = self.apply_from(index, &data, &mut cursor, out) {
+                let Some(seqs) = self.backlog.dispensable(index, cause.seq, self.contents.store()) else {
+                    (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
+                    return self.backlog.entries.push_front((index, data));
+                };
+                self.contents.store_mut().give_up(&seqs);
+            }
+            self.backlog.bytes -= data.len();
+        }
+        if !self.backlog.passes_unreadable {
+            self.contents.store_mut().end_giving_up();
+        }
+        self.backlog = Backlog { passes_unreadable: self.backlog.passes_unreadable, ..Backlog::default() };
+    }
+
+    /// From now on, applies entries without the messages that cannot be read. Only for a copy that has left its group,
+    /// since it may then differ from the other replicas.
+    pub fn pass_unreadable(&mut self) {
+        self.backlog.passes_unreadable = true;
+        let unreadable = self.contents.store().corrupt().clone();
+        self.contents.store_mut().give_up(&unreadable);
+        self.resume(&mut Effects::default());
+    }
+
+    /// Returns the message that keeps the stream from applying entries, if any. A stalled stream is out of date: it
+    /// must not start to lead, and it answers no get and writes no checkpoint.
+    #[inline]
+    pub fn stall(&self) -> Option<Unreadable> {
+        self.backlog.cause.clone().or_else(|| self.contents.store().check_index().err())
+    }
+
+    /// Returns the size of the entries that wait.
+    pub fn backlog_bytes(&self) -> usize {
+        self.backlog.bytes
+    }
+}

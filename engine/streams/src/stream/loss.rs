@@ -1,0 +1,73 @@
+//! The entry that declares messages lost.
+//!
+//! It is an `end_batch` command from a reserved process ID, so a release that does not know of losses removes the
+//! messages too, whatever the stream's `deny_delete` or `sealed`.
+
+use serde::{Deserialize, Serialize};
+
+use super::Stream;
+use crate::api::Effects;
+use crate::encoding::binary::Reader;
+use crate::entry::{self, push_record, RecordKind};
+use crate::retention::Loading;
+use crate::store::{BlockStorage, SeqSet};
+
+const PROCESS_ID: u64 = u64::MAX - 1;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Command {
+    EndBatch { remove: Vec<[u64; 2]> },
+}
+
+/// Messages that no replica could supply.
+#[derive(Debug)]
+pub(super) struct Loss {
+    pub(super) seqs: SeqSet,
+    /// The last entry that any replica had applied when it was asked. Stored in place of the request ID.
+    pub(super) applied_max: u64,
+}
+
+impl Loss {
+    /// Decodes the body of a command record, if it is a loss.
+    pub(super) fn read(mut rest: Reader<'_>) -> Option<Self> {
+        rest.u64().filter(|&process_id| process_id == PROCESS_ID)?;
+        let (applied_max, mut seqs) = (rest.u64()?, SeqSet::default());
+        let Command::EndBatch { remove } = serde_json::from_slice(rest.0).ok()?;
+        remove.into_iter().for_each(|[first, last]| seqs.insert_range(first..=last));
+        Some(Self { seqs, applied_max })
+    }
+
+    /// Iterates over the losses in an entry.
+    pub(super) fn find(data: &[u8]) -> impl Iterator<Item = Self> + '_ {
+        let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
+        records.filter(|(kind, _)| *kind == RecordKind::Command).filter_map(|(_, body)| Self::read(Reader(body)))
+    }
+}
+
+impl<B: BlockStorage> Stream<B> {
+    /// Proposes to declare messages lost. It waits for the end of a restore, which an earlier release would take the
+    /// command for, unless the restore itself is stalled.
+    pub(crate) fn propose_loss(&self, seqs: &SeqSet, applied_max: u64, out: &mut Effects) {
+        if self.contents.loading() != Loading::Idle && self.stall().is_none() {
+            return;
+        }
+        let command = Command::EndBatch { remove: seqs.ranges().map(|range| range.into_inner().into()).collect() };
+        push_record(&mut out.propose, RecordKind::Command, |body| {
+            body.extend_from_slice(&PROCESS_ID.to_le_bytes());
+            body.extend_from_slice(&applied_max.to_le_bytes());
+            body.extend(serde_json::to_vec(&command).unwrap_or_default());
+        });
+    }
+
+    pub(super) fn apply_loss(&mut self, loss: &Loss, out: &mut Effects) {
+        let (found, ctx) = (self.contents.store_mut().record_loss(&loss.seqs), &mut self.env.context(out));
+        found.iter().for_each(|seq| _ = self.contents.delete(seq, ctx));
+        self.unreported_losses.add_all(&found);
+    }
+
+    /// Takes the messages that were declared lost since the last call.
+    pub(crate) fn take_losses(&mut self) -> SeqSet {
+        std::mem::take(&mut self.unreported_losses)
+    }
+}

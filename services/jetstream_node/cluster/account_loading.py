@@ -1,0 +1,102 @@
+"""Loads the accounts that this node needs although none of their clients has connected to it (ADR-0026)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.streams.registry import Account, Registry
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.tags import LOAD_ACCOUNT_TAG
+from services.shared.engine.events import Delivery
+from services.shared.engine.streams import META, StreamWorker
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.wire.internal_subjects import loaded_marker, loaded_response
+
+CHECK_INTERVAL_S: Final = 0.5
+RETRY_MAX_S: Final = 30.0
+MARKER_LIFETIME_S: Final = 1.0
+"""No login waits longer than this for a `loaded_marker`."""
+WAITING_MAX: Final = 10_000
+"""Limit on unanswered requests. The oldest is dropped, and its sender has given up by then."""
+
+
+class AccountLoading:
+    """Serves `LOAD_ACCOUNT`, and loads the accounts that own streams. `look_up` asks the resolver for an account."""
+
+    def __init__(
+        self,
+        registry: Registry,
+        leaders: LeaderTracker,
+        publisher: Publisher,
+        worker: StreamWorker,
+        *,
+        domain: str,
+        look_up: Callable[[str], None],
+    ) -> None:
+        self._registry = registry
+        self._leaders = leaders
+        self._publisher = publisher
+        self._response = loaded_response(domain)
+        self._worker = worker
+        self._marker = loaded_marker(self._response)
+        self._marked_until: dict[int, float] = {}
+        """When the subscription to the marker ends, by account number."""
+        self._look_up = look_up
+        self._waiting: dict[bytes, str] = {}
+        """The account of each unanswered request, by reply subject."""
+
+    def on_request(self, request: Delivery) -> None:
+        account = request.payload.decode(errors="replace")
+        if request.account != self._publisher.system or not request.reply or not is_public(account, KeyKind.ACCOUNT):
+            return
+        if (loaded := self._registry.find_account(account)) is not None:
+            self._respond(request.reply, loaded)
+            return
+        if len(self._waiting) >= WAITING_MAX:
+            del self._waiting[next(iter(self._waiting))]
+        self._waiting[request.reply] = account
+        self._look_up(account)
+
+    def on_accounts_changed(self) -> None:
+        """Answer the requests whose accounts have arrived. Call this after subscribing to their API."""
+        for reply, account in list(self._waiting.items()):
+            if (loaded := self._registry.find_account(account)) is not None:
+                del self._waiting[reply]
+                self._respond(reply, loaded)
+
+    def _respond(self, reply: bytes, account: Account) -> None:
+        # Without a leader every node answers, so that no login waits for an election.
+        if self._leaders.leader_of(META) in (0, self._leaders.local_id) and self._publisher.system is not None:
+            if account.number not in self._marked_until:
+                self._worker.subscribe([(account.number, self._marker, "", LOAD_ACCOUNT_TAG)])
+            self._marked_until[account.number] = trio.current_time() + MARKER_LIFETIME_S
+            self._publisher.publish(self._publisher.system, reply, self._response)
+
+    async def remove_markers(self) -> None:
+        """Keep unsubscribing from the markers for which no login waits any more."""
+        while True:
+            await trio.sleep(MARKER_LIFETIME_S)
+            for number in [number for number, until in self._marked_until.items() if until <= trio.current_time()]:
+                del self._marked_until[number]
+                self._worker.unsubscribe([(number, self._marker, LOAD_ACCOUNT_TAG)])
+
+    async def load_stream_owners(self, machine: MetaStateMachine) -> None:
+        """Keep asking for the missing accounts of streams, which a cache or URL resolver does not load by itself."""
+        asked: set[str] = set()
+        pause_s, retry_at = CHECK_INTERVAL_S, 0.0
+        while True:
+            missing: set[str] = set()
+            if len(self._registry.by_group) < len(machine.assignments):
+                owners = {assignment.account for assignment in machine.assignments.values()}
+                missing = {owner for owner in owners if self._registry.find_account(owner) is None}
+            if missing - asked or trio.current_time() >= retry_at:
+                pause_s = CHECK_INTERVAL_S if missing - asked else min(2 * pause_s, RETRY_MAX_S)
+                asked, retry_at = missing, trio.current_time() + pause_s
+                for account in missing:
+                    self._look_up(account)
+            await trio.sleep(CHECK_INTERVAL_S)

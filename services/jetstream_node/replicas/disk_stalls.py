@@ -1,0 +1,96 @@
+"""Moves leaders and readers off a node whose disk is slow or hung, where other nodes can take over (ADR-0048)."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.shared.engine.streams import META
+from services.shared.telemetry.log import Logger
+
+STALL_S: Final = 1.0
+"""A disk that has delayed the stream worker for this long is slow or hung."""
+SETTLE_S: Final = 0.25
+"""Interval of the checks during a stall. Nodes that share the disk announce their own stall before the first one."""
+TRANSFER_INTERVAL_S: Final = 2.0
+"""Interval between attempts to hand over one group."""
+
+
+def describe_stall(stalled_s: float) -> str:
+    """Return the error message for a stall of this length, or an empty string if it is too short to matter."""
+    if stalled_s < STALL_S:
+        return ""
+    return f"streams have been stalled for {stalled_s:.1f} s; the disk is probably slow or hung"
+
+
+def find_successors(members: Collection[int], responsive: Collection[int]) -> list[int]:
+    """Return the responsive members of a group if they form a quorum, and otherwise nothing."""
+    successors = [node_id for node_id in members if node_id in responsive]
+    return successors if len(successors) > len(members) // 2 else []
+
+
+class DiskStallWatch:
+    """Reports a stall of this node's disk, and hands work to other nodes while it lasts."""
+
+    def __init__(
+        self,
+        stalled_s: Callable[[], float],
+        machine: MetaStateMachine,
+        nodes: Membership,
+        leaders: LeaderTracker,
+        reconciler: Reconciler,
+        log: Logger,
+    ) -> None:
+        self._stalled_s = stalled_s
+        self._machine = machine
+        self._nodes = nodes
+        self._leaders = leaders
+        self._reconciler = reconciler
+        self._log = log
+        self._retry_at: dict[int, float] = {}
+
+    async def run(self) -> None:
+        """Watch the disk until cancelled."""
+        while True:
+            while (stalled_s := self._stalled_s()) < STALL_S:
+                await trio.sleep(STALL_S - stalled_s)
+            self._log.warn(f"JetStream: {describe_stall(stalled_s)}")
+            self._announce(is_stalled=True)
+            await trio.sleep(SETTLE_S)
+            while self._stalled_s() >= STALL_S:
+                self._hand_over()
+                await trio.sleep(SETTLE_S)
+            self._log.info("JetStream: streams are no longer stalled")
+            self._announce(is_stalled=False)
+            self._reconciler.yield_groups(frozenset())
+            self._retry_at.clear()
+
+    def _announce(self, *, is_stalled: bool) -> None:
+        self._nodes.update_local(replace(self._nodes.local, is_stalled=is_stalled))
+        self._nodes.announce()
+
+    def _hand_over(self) -> None:
+        """Give up the groups that work without this node. The others are better served late than not at all."""
+        responsive = {node.node_id for node in self._nodes.online_nodes() if not node.is_stalled}
+        members: dict[int, Collection[int]] = {
+            group: assignment.peers
+            for group, assignment in self._machine.by_group.items()
+            if self._leaders.local_id in assignment.hosts
+        }
+        members[META] = self._machine.nodes
+        successors = {group: found for group, each in members.items() if (found := find_successors(each, responsive))}
+        self._reconciler.yield_groups(frozenset(successors))
+        now = trio.current_time()
+        for group, candidates in successors.items():
+            if self._leaders.is_leader(group) and now >= self._retry_at.get(group, now):
+                self._retry_at[group] = now + TRANSFER_INTERVAL_S
+                # A random choice spreads the leaders, and gets past a peer that cannot catch up.
+                self._reconciler.transfer_leadership(group, random.choice(candidates))

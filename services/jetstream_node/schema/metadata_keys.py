@@ -1,0 +1,35 @@
+"""The `natsfleet.` metadata keys of streams and consumers, and the search for misspelt ones."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final
+
+from services.shared.wire.quote import quote
+
+STAGED_KEY: Final = "natsfleet.migrating"
+STALE_READS_KEY: Final = "natsfleet.stale_reads"
+TARGET_KEY: Final = "natsfleet.dead_letter.stream"
+CAUSES_KEY: Final = "natsfleet.dead_letter.on"
+
+STREAM_KEYS: Final = (STALE_READS_KEY, STAGED_KEY)
+CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY)
+
+
+def find_unknown_keys(keys: Iterable[str], *, known: Container[str]) -> list[str]:
+    """Return the keys that look like settings of natsfleet but have no effect."""
+    return [key for key in keys if key.strip().lower().startswith("natsfleet.") and key not in known]
+
+
+def describe_new_unknown_key(keys: Iterable[str], *, known: tuple[str, ...], existing: Container[str]) -> str | None:
+    """Return why a key is refused, if one is.
+
+    `existing` keys stay, so that what an earlier release, a restore or a migration created can still be updated.
+    """
+    for key in find_unknown_keys(keys, known=known):
+        if key in existing:
+            continue
+        if key in STREAM_KEYS or key in CONSUMER_KEYS:
+            return f"unknown key {quote(key)}; set it on a {'stream' if key in STREAM_KEYS else 'consumer'}"
+        return f"unknown key {quote(key)}; the known keys are {' and '.join(known)}"
+    return None

@@ -1,0 +1,161 @@
+"""The fields that the metrics read from each monitoring response."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from services.monitor.cluster.reports import JETSTREAM_REPORT, ROUTER_REPORT
+from services.monitor.cluster.sources import STREAM_SOURCES
+from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from services.monitor.system.shapes import (
+    Shape,
+    all_of,
+    bounded,
+    flag,
+    list_of,
+    map_of,
+    number,
+    numbers,
+    or_empty,
+    parsed_by,
+    record,
+    text,
+)
+
+_TIME: Final = parsed_by(parse_timestamp_s)
+_UPTIME: Final = parsed_by(parse_uptime_s)
+_RTT: Final = parsed_by(parse_rtt_s)
+_TRAFFIC: Final = numbers("in_msgs", "out_msgs", "in_bytes", "out_bytes", "subscriptions")
+_FLATTENED: Final = all_of(bounded, record({}, start=_TIME, config_load_time=_TIME))
+"""A response of which every number becomes a metric."""
+
+_LISTENER: Final = record({}, name=text, tls_cert_not_after=_TIME)
+_BY_PEER_KIND: Final = record(numbers("clients", "routes", "gateways", "leafs"))
+_VARZ: Final = record(
+    {
+        **dict.fromkeys(("server_id", "server_name", "version"), text),
+        **dict.fromkeys(("start", "config_load_time"), _TIME),
+        **dict.fromkeys(("cluster", "gateway", "leaf", "websocket", "mqtt"), _LISTENER),
+        **dict.fromkeys(("slow_consumer_stats", "stale_connection_stats"), _BY_PEER_KIND),
+        **_TRAFFIC,
+        **numbers("in_client_msgs", "out_client_msgs", "in_client_bytes", "out_client_bytes"),
+        **numbers("connections", "max_connections", "total_connections", "remotes"),
+        "http_req_stats": map_of(number),
+    },
+    tls_cert_not_after=_TIME,
+)
+_EXPVARZ: Final = record(
+    {},
+    engine=record(numbers("punts", "flush_stalls", "stalled", "dropped_events", "waiting_events", "stuck_bytes")),
+    mqtt=record(numbers("connections", "store_failures", "protocol_errors", *(f"received_qos{qos}" for qos in "012"))),
+)
+
+_MESSAGES_AND_BYTES: Final = record(numbers("msgs", "bytes"))
+_ACCOUNT_STATISTICS: Final = record(
+    {
+        **dict.fromkeys(("acc", "name"), text),
+        **dict.fromkeys(("sent", "received"), _MESSAGES_AND_BYTES),
+        **numbers("conns", "total_conns", "leafnodes", "num_subscriptions", "slow_consumers"),
+    }
+)
+_ROUTE: Final = record({"remote_name": text, **numbers("rid", "pending_size"), **_TRAFFIC}, account=text, rtt=_RTT)
+_GATEWAY_CONNECTION: Final = record(
+    {
+        **dict.fromkeys(("start", "last_activity"), _TIME),
+        **dict.fromkeys(("uptime", "idle"), _UPTIME),
+        **numbers("cid", "pending_bytes"),
+        **_TRAFFIC,
+    },
+    rtt=_RTT,
+)
+_GATEWAY: Final = record({"configured": flag}, connection=_GATEWAY_CONNECTION)
+_LEAFNODE: Final = record({"name": text, "account": text, "ip": text, **numbers("id", "port"), **_TRAFFIC}, rtt=_RTT)
+
+_CLUSTER: Final = record({}, name=text, leader=text)
+_POSITION: Final = record(numbers("consumer_seq", "stream_seq"), last_active=_TIME)
+_CONSUMER: Final = record(
+    {
+        **dict.fromkeys(("name", "created"), text),
+        **dict.fromkeys(("delivered", "ack_floor"), _POSITION),
+        **numbers("num_pending", "num_ack_pending", "num_redelivered", "num_waiting"),
+        "config": record({}, description=text),
+        "ts": _TIME,
+    },
+    cluster=_CLUSTER,
+    paused=flag,
+)
+_SOURCE: Final = record(numbers("lag", "active"), external=record({}, deliver=text))
+_STREAM: Final = record(
+    {
+        **dict.fromkeys(("name", "created"), text),
+        "state": record({}, **numbers("messages", "bytes", "first_seq", "last_seq", "num_subjects", "consumer_count")),
+        "config": record(numbers("max_bytes", "max_msgs")),
+    },
+    cluster=_CLUSTER,
+    stream_raft_group=text,
+    consumer_detail=list_of(_CONSUMER),
+    dead_letters=list_of(record(numbers("pending"))),
+    sources=list_of(_SOURCE),
+    mirror=_SOURCE,
+)
+_JETSTREAM_ACCOUNT: Final = record(
+    {"name": text, "id": text, **numbers("memory", "storage", "reserved_memory", "reserved_storage")},
+    stream_detail=list_of(all_of(_STREAM, STREAM_SOURCES)),
+)
+_JSZ: Final = record(
+    {
+        **numbers("streams", "consumers", "messages", "bytes", "memory", "storage"),
+        "config": record(numbers("max_memory", "max_storage"), domain=text),
+        "api": record(numbers("total", "errors")),
+    },
+    disabled=flag,
+    meta_cluster=_CLUSTER,
+    incidents=record(
+        {},
+        **numbers(
+            "quarantined",
+            "groups_without_quorum",
+            "recoveries",
+            "damaged_replicas",
+            "repaired_messages",
+            "lost_messages",
+        ),
+    ),
+    account_details=list_of(_JETSTREAM_ACCOUNT),
+)
+
+VIEW_SHAPES: Final[Mapping[str, Shape]] = {
+    "varz": all_of(_VARZ, _FLATTENED),
+    "expvarz": _EXPVARZ,
+    "healthz": record({"status": text}),
+    "subsz": _FLATTENED,
+    "connz": record(
+        {
+            **numbers("num_connections", "total", "offset", "limit"),
+            "connections": list_of(record({**numbers("pending_bytes"), **_TRAFFIC})),
+        }
+    ),
+    "accstatz": record({"account_statz": list_of(_ACCOUNT_STATISTICS)}),
+    "accountz": record({}, accounts=list_of(text)),
+    "routez": all_of(record({"routes": list_of(_ROUTE)}), _FLATTENED),
+    "gatewayz": record(
+        {"outbound_gateways": map_of(_GATEWAY), "inbound_gateways": map_of(list_of(_GATEWAY))}, name=text
+    ),
+    "leafz": record({"leafnodes": number, "leafs": list_of(_LEAFNODE)}),
+    "jsz": _JSZ,
+    "nodez": or_empty(ROUTER_REPORT),
+    "groupz": or_empty(JETSTREAM_REPORT),
+}
+
+_LIMITS: Final = record({}, **numbers("subs", "data", "payload", "imports", "exports", "wildcards", "conn", "leaf"))
+ACCOUNT_DETAIL: Final = record(
+    {
+        "account_detail": record(
+            {"account_name": text, **numbers("client_connections", "leafnode_connections", "subscriptions")},
+            **dict.fromkeys(("is_system", "expired", "complete", "jetstream_enabled"), flag),
+            name_tag=text,
+            decoded_jwt=record({}, nats=record({}, limits=_LIMITS)),
+        )
+    }
+)

@@ -1,0 +1,100 @@
+"""Runs the slow steps of logins in the background: account lookup, bcrypt and auth callout."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import assert_never
+
+import trio
+
+from services.router.auth.account_lookup import AccountLookup
+from services.router.auth.logins import CalloutAnswer, Facts, Login, Logins
+from services.router.auth.result import (
+    Authorized,
+    AuthResult,
+    AwaitAccount,
+    CheckPassword,
+    Delegate,
+    PendingAuth,
+    Rejected,
+)
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.identity.password_checks import password_checks
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+
+class LoginWaits:
+    """Implements `Waits` with one task per login. `on_done` is called after each one."""
+
+    def __init__(
+        self,
+        logins: Logins,
+        engine: ForwardingEngine,
+        nursery: trio.Nursery,
+        *,
+        lookup: AccountLookup,
+        call_out: Callable[[Delegate], Awaitable[Authorized | Rejected]],
+        on_done: Callable[[], None],
+        log: Logger,
+    ) -> None:
+        self._logins = logins
+        self._engine = engine
+        self._log = log
+        self._nursery = nursery
+        self._lookup = lookup
+        self._call_out = call_out
+        self._on_done = on_done
+        self._scopes: dict[int, trio.CancelScope] = {}
+
+    def start(self, login: Login, pending: PendingAuth) -> None:
+        scope = self._scopes[login.client.cid] = trio.CancelScope()
+        self._nursery.start_soon(self._run, login, pending, scope, name="login")
+
+    def cancel(self, cid: int) -> None:
+        if (scope := self._scopes.pop(cid, None)) is not None:
+            scope.cancel()
+
+    async def _run(self, login: Login, pending: PendingAuth, scope: trio.CancelScope) -> None:
+        cid = login.client.cid
+        abort = partial(self._engine.close, cid, CloseReason.INTERNAL_ERROR, errors.INTERNAL_ERROR)
+        with scope, Boundary(self._log, "a login", on_failure=abort):
+            facts = Facts()
+            result: AuthResult = pending
+            while isinstance(result, PendingAuth):
+                await self._wait(cid, result, facts)
+                if scope.cancel_called:  # The connection closed just as the wait ended.
+                    return
+                result = facts.apply_to(self._logins.decide(login))
+            del self._scopes[cid]
+            self._logins.finish(login, result)
+            # Let the logins that one update released finish first, so that the first call covers them all.
+            await trio.lowlevel.checkpoint()
+            self._on_done()
+
+    def _drop_if_gone(self, cid: int) -> None:
+        """End a login whose client has given up.
+
+        This is not done at once, because a client may send CONNECT and its messages and then close without waiting.
+        """
+        if self._engine.views.has_hung_up(cid):
+            self._engine.close(cid, CloseReason.CLIENT_CLOSED)
+            self.cancel(cid)
+
+    async def _wait(self, cid: int, pending: PendingAuth, facts: Facts) -> None:
+        match pending:
+            case AwaitAccount():
+                await self._lookup.wait_for(pending.account)
+                facts.looked_up_accounts.add(pending.account)
+            case CheckPassword():
+                matches = await password_checks().matches(
+                    stored=pending.hash, provided=pending.password, on_late=partial(self._drop_if_gone, cid)
+                )
+                facts.password_matches[pending.hash] = matches
+            case Delegate():
+                facts.callout = CalloutAnswer(pending, await self._call_out(pending))
+            case _:
+                assert_never(pending)

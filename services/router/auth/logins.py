@@ -1,0 +1,171 @@
+"""The one path from CONNECT to an admitted or rejected connection, for clients, MQTT clients and leafnodes.
+
+A login may have to wait for bcrypt, the resolver or an auth callout service. A wait only establishes a fact, such as
+"this password matches that hash". The decision is made again after every wait, from the configuration of that moment,
+and is applied without another wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect
+from services.router.auth.connect_options import ConnectOptions
+from services.router.auth.directory import AuthDirectory
+from services.router.auth.result import (
+    Authorized,
+    AuthResult,
+    AwaitAccount,
+    CheckPassword,
+    Delegate,
+    PendingAuth,
+    Rejected,
+)
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.router.auth.expiry_queue import ExpiryQueue
+
+
+class Login(Struct, frozen=True, kw_only=True):
+    """One CONNECT, and the steps that depend on the kind of its connection.
+
+    `connect_options` is None if the connection began with another operation. `directory` returns the current users of
+    its listener. `admit` binds the connection to its account, or returns why it cannot. `on_rejected` is called once
+    the rejection has been logged and the connection closed.
+    """
+
+    client: PendingConnection
+    connect_options: ConnectOptions | None
+    directory: Callable[[], AuthDirectory]
+    admit: Callable[[Authorized], Rejected | None]
+    on_rejected: Callable[[Rejected], None]
+
+
+class PendingConnection(Protocol):
+    """A client or leafnode before its login."""
+
+    @property
+    def cid(self) -> int: ...
+    @property
+    def log_prefix(self) -> str: ...
+    @property
+    def auth_context(self) -> AuthContext: ...
+
+
+class CalloutAnswer(Struct, frozen=True):
+    """The result of an auth callout. It was checked against the configuration, so it holds only until the next wait."""
+
+    request: Delegate
+    result: Authorized | Rejected
+
+
+class Facts:
+    """What the waits of one login have established. `password_matches` is keyed by hash."""
+
+    __slots__ = ("callout", "looked_up_accounts", "password_matches")
+
+    def __init__(self) -> None:
+        self.looked_up_accounts: set[str] = set()
+        self.password_matches: dict[str, bool] = {}
+        self.callout: CalloutAnswer | None = None
+
+    def apply_to(self, result: AuthResult) -> AuthResult:
+        """Resolve those steps of a pending result whose outcome is known."""
+        if isinstance(result, AwaitAccount) and result.account in self.looked_up_accounts:
+            return result.on_failure
+        if isinstance(result, CheckPassword) and result.hash in self.password_matches:
+            result = result.on_success if self.password_matches[result.hash] else result.on_failure
+        answer, self.callout = self.callout, None
+        if isinstance(result, Delegate) and answer is not None and _is_same_request(result, answer.request):
+            return answer.result
+        return result
+
+
+def _is_same_request(current: Delegate, sent: Delegate) -> bool:
+    """Return whether the same service would be asked about the same user."""
+    return replace(current, context=sent.context, timeout_ns=sent.timeout_ns) == sent
+
+
+class Waits(Protocol):
+    """Runs the waits of logins in the background."""
+
+    def start(self, login: Login, pending: PendingAuth) -> None:
+        """Wait for each pending step, then call `Logins.finish`."""
+
+    def cancel(self, cid: int) -> None:
+        """Abandon the login of this connection, if it has one."""
+
+
+class Logins:
+    """Decides and completes logins. `wall_ns` is the clock for JWT validation.
+
+    `waits` is set once the event loop runs. `expiries` is set in operator mode and with auth callout.
+    """
+
+    __slots__ = ("_engine", "_log", "expiries", "is_unconfirmed", "waits", "wall_ns")
+
+    def __init__(self, engine: ForwardingEngine, log: Logger, *, wall_ns: Callable[[], int]) -> None:
+        self._engine = engine
+        self._log = log
+        self.wall_ns = wall_ns
+        self.waits: Waits | None = None
+        self.is_unconfirmed: Callable[[str], bool] = lambda account: False
+        """Whether logins to a loaded account still have to wait for other servers."""
+        self.expiries: ExpiryQueue | None = None
+
+    def start(self, login: Login) -> None:
+        """Complete a login now, or in the background if it has to wait."""
+        result = self.decide(login)
+        if isinstance(result, PendingAuth):
+            assert self.waits is not None, "a login has to wait before the event loop runs"
+            self.waits.start(login, result)
+        else:
+            self.finish(login, result)
+
+    def decide(self, login: Login) -> AuthResult:
+        """Authenticate against the current configuration."""
+        directory, context = login.directory(), login.client.auth_context
+        if directory.operator_mode:
+            context = replace(context, now_ns=self.wall_ns())
+        if login.connect_options is None:
+            return authenticate_without_connect(context=context, directory=directory)
+        result = authenticate(connect_options=login.connect_options, context=context, directory=directory)
+        if isinstance(result, Authorized) and self.is_unconfirmed(result.account.name):
+            return AwaitAccount(account=result.account.name, on_failure=result)
+        return result
+
+    def finish(self, login: Login, result: Authorized | Rejected) -> None:
+        """Admit or reject the connection. There must be no wait between `decide` and this call."""
+        rejected = login.admit(result) if isinstance(result, Authorized) else result
+        if warning := (result if rejected is None else rejected).warning:
+            self._log.warn(warning)
+        if rejected is not None:
+            self._reject(login, rejected)
+        elif isinstance(result, Authorized):
+            self.schedule_expiry(login.client.cid, result)
+
+    def schedule_expiry(self, cid: int, authorized: Authorized) -> None:
+        """Close the connection when its credentials expire, if they do."""
+        if self.expiries is not None:
+            self.expiries.schedule(cid, authorized)
+
+    def on_closed(self, cid: int) -> None:
+        """Forget a closed connection, and end any wait of its login."""
+        if self.waits is not None:
+            self.waits.cancel(cid)
+        if self.expiries is not None:
+            self.expiries.cancel(cid)
+
+    def _reject(self, login: Login, rejected: Rejected) -> None:
+        prefix = login.client.log_prefix
+        for text in rejected.debug_texts:
+            self._log.debug(f"{prefix} - {text}")
+        self._log.error(f"{prefix} - {rejected.log_text}")
+        self._engine.close(login.client.cid, rejected.close_reason, rejected.err_text)
+        login.on_rejected(rejected)

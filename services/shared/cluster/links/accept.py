@@ -1,0 +1,52 @@
+"""Accepts routes and gateways. Unlike clients and leafnodes, they do not queue behind a burst of TLS handshakes."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from services.shared.cluster.links.backoff import RETRY_S
+from services.shared.cluster.links.dial import Link, LinkError, format_socket_error
+from services.shared.cluster.links.tls import LinkTlsError
+from services.shared.net.layered_stream import LayeredStream
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
+
+HANDSHAKES_MAX: Final = 256
+"""Maximum concurrent inbound handshakes on one listener."""
+
+
+async def accept_links(
+    listener: socket.socket, handshake: Callable[[Link], Awaitable[None]], *, kind: str, log: Logger
+) -> None:
+    """Run `handshake` on each connection until cancelled. It may raise LinkError or OSError."""
+
+    async def serve(connection: socket.socket, ip: str, port: int) -> None:
+        with connection, Boundary(log, f"a {kind} handshake"):
+            link = Link(stream=LayeredStream(trio.socket.from_stdlib_socket(connection)), ip=ip, port=port)
+            try:
+                await handshake(link)
+            except LinkTlsError as error:
+                log.error(f"{link.address} - {error}")
+            except (LinkError, OSError) as error:
+                cause = format_socket_error(error)
+                log.debug(f"{link.address} - {kind.capitalize()} connection lost during handshake: {cause}")
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            await trio.lowlevel.wait_readable(listener)
+            try:
+                connection, address = listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                continue
+            except OSError as error:
+                log.error(f"Error accepting a {kind}: {error}; trying again in {RETRY_S} s")
+                await trio.sleep(RETRY_S)
+                continue
+            if len(nursery.child_tasks) >= HANDSHAKES_MAX:
+                connection.close()
+            else:
+                nursery.start_soon(serve, connection, address[0].removeprefix("::ffff:"), address[1])

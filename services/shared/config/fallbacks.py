@@ -1,0 +1,144 @@
+"""Chooses how to read a file whose meaning depends on merged blocks or on JSON.
+
+Earlier releases merged no blocks and read JSON as nats.conf. A file that is valid only that way must keep starting, so
+the node falls back to that reading, as far as necessary and with a warning. Each fallback has a name: that of a merge
+which is left out, or `NOT_AS_JSON`. No fallback accepts `null` as a password.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Mapping
+from typing import Final, NamedTuple, TypeVar
+
+from services.shared.config.errors import ConfigError, InvalidOptionsError, NullSecretError, ParseError
+from services.shared.config.schema.merging import merge_blocks
+from services.shared.config.syntax.digest import config_digest
+from services.shared.config.syntax.includes import ReadFile, read_text
+from services.shared.config.syntax.parser import ConfigMap, ParseNotes, parse
+from services.shared.config.syntax.repeats import find_replacements, is_same_data
+
+NOT_AS_JSON: Final = "json"
+CLIENT_TOKEN: Final = "fleet.client_token"
+
+Result = TypeVar("Result")
+
+
+class Reading(NamedTuple):
+    """One way to read the file. `syntax_warnings` may explain an error, and `warnings` includes them."""
+
+    config: ConfigMap
+    digest: str
+    syntax_warnings: tuple[str, ...]
+    warnings: tuple[str, ...]
+    fallbacks: frozenset[str]
+
+
+class _Tree(NamedTuple):
+    config: ConfigMap
+    warnings: tuple[str, ...]
+
+
+class ParsedFile:
+    """A configuration file with its includes, and the ways to read it."""
+
+    def __init__(self, path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> None:
+        """Raise FileError or ParseError if no reading can be parsed."""
+        text = read_text(path, read_file)
+
+        def parse_tree(notes: ParseNotes, *, as_nats_server: bool) -> _Tree | ParseError:
+            try:
+                config = parse(
+                    text, file=path, environ=environ, read_file=read_file, notes=notes, as_nats_server=as_nats_server
+                )
+            except ParseError as error:
+                return error
+            return _Tree(config, tuple(notes.warnings))
+
+        notes = ParseNotes()
+        preferred = parse_tree(notes, as_nats_server=False)
+        if isinstance(preferred, NullSecretError):
+            raise preferred
+        literal = parse_tree(ParseNotes(), as_nats_server=True) if notes.has_json else preferred
+        digested = literal if isinstance(literal, _Tree) else preferred
+        if isinstance(digested, ParseError):
+            raise digested
+        self._path = path
+        self._digest = config_digest(digested.config)
+        self._preferred = preferred
+        self._literal = literal if isinstance(literal, _Tree) and not _is_same_tree(literal, preferred) else None
+
+    def load(
+        self, build: Callable[[Reading], Result], *, check: Callable[[Result], None], allowed: Container[str] | None
+    ) -> Result:
+        """Build the best reading that passes `check`, using only the `allowed` fallbacks, or any if that is None.
+
+        Both callbacks raise ConfigError. If there is no choice or no reading passes, the preferred one is built unchecked.
+        """
+
+        def attempt(reading: Reading) -> Result:
+            result = build(reading)
+            check(result)
+            return result
+
+        preferred = self._preferred
+        literal = self._literal if allowed is None or NOT_AS_JSON in allowed else None
+        if isinstance(preferred, _Tree) and literal is None and not _optional_merges(preferred, allowed):
+            return build(self._read(preferred, {}))
+        try:
+            if isinstance(preferred, ParseError):
+                raise preferred
+            return self._load_tree(preferred, attempt, allowed)
+        except ConfigError as error:
+            reason = _describe(error, otherwise="its options would not be valid")
+        if literal is not None:
+            warning = f"{self._path}: JSON is read as nats-server reads it, because {reason}"
+            try:
+                return self._load_tree(_Tree(literal.config, (warning, *literal.warnings)), attempt, allowed)
+            except ConfigError:
+                pass  # The error of the preferred reading is the one to report.
+        if isinstance(preferred, ParseError):
+            raise preferred
+        return build(self._read(preferred, {}))
+
+    def _load_tree(self, tree: _Tree, attempt: Callable[[Reading], Result], allowed: Container[str] | None) -> Result:
+        """Make as many merges as are valid. Raise ConfigError if the file is invalid even without them."""
+        merges = _optional_merges(tree, allowed)
+        try:
+            return attempt(self._read(tree, {}))
+        except ConfigError:
+            if not merges:
+                raise
+        left_out = dict.fromkeys(merges, "it has not been tried")
+        attempt(self._read(tree, left_out))
+        for merge in merges:
+            del left_out[merge]
+            try:
+                attempt(self._read(tree, left_out))
+            except ConfigError as error:
+                left_out[merge] = _describe(error, otherwise="it is not valid; write one block to see the error")
+        return attempt(self._read(tree, left_out))
+
+    def _read(self, tree: _Tree, left_out: Mapping[str, str]) -> Reading:
+        merged = merge_blocks(tree.config, left_out=left_out)
+        is_preferred = tree is self._preferred
+        return Reading(
+            config=merged.config,
+            digest=self._digest,
+            syntax_warnings=tree.warnings,
+            warnings=(*tree.warnings, *merged.warnings, *find_replacements(merged.config)),
+            fallbacks=frozenset(left_out if is_preferred else (*left_out, NOT_AS_JSON)),
+        )
+
+
+def _is_same_tree(tree: _Tree, other: _Tree | ParseError) -> bool:
+    return tree is other or (isinstance(other, _Tree) and is_same_data(tree.config, other.config))
+
+
+def _optional_merges(tree: _Tree, allowed: Container[str] | None) -> list[str]:
+    merges: Iterable[str] = dict.fromkeys(merge_blocks(tree.config, left_out={}).merges)
+    return [merge for merge in merges if allowed is None or merge in allowed]
+
+
+def _describe(error: ConfigError, *, otherwise: str) -> str:
+    """Return the reason for a fallback. The errors of single options may quote their values, so they are not used."""
+    return otherwise if isinstance(error, InvalidOptionsError) else f"of this error: {error}"

@@ -1,0 +1,20 @@
+"""Splits work on thousands of consumers or sources, so that it does not delay other streams and accounts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+import trio
+
+T = TypeVar("T")
+
+BATCH_SIZE: Final = 256
+
+
+async def for_each_batch(items: Sequence[T], handle: Callable[[Sequence[T]], None]) -> None:
+    """Call `handle` with consecutive slices of `items`. Other tasks run between two calls."""
+    for start in range(0, len(items), BATCH_SIZE):
+        if start:
+            await trio.lowlevel.checkpoint()
+        handle(items[start : start + BATCH_SIZE])

@@ -1,0 +1,1 @@
+"""Failures that must stay within one connection, request or record."""

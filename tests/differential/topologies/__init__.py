@@ -1,0 +1,1 @@
+"""Generated topologies, compared between natsfleet and nats-server."""

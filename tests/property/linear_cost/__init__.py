@@ -1,0 +1,1 @@
+"""Cost grows linearly with the length of every list that a user controls."""
