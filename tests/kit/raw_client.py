@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 import ssl
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Protocol
@@ -41,6 +42,7 @@ class RawClient:
         self.info_line = b""
         self.answers_pings = True
         self._splitter = ProtocolSplitter()
+        self._early_messages: deque[bytes] = deque()
         self._at_eof = False
 
     # Sending
@@ -78,10 +80,18 @@ class RawClient:
         await self.expect(b"PONG\r\n")
 
     async def subscribe(self, subject: str, *, sid: str = "1", queue: str = "") -> None:
-        """Subscribe and wait until the server has processed it. Requires a non-verbose connection."""
+        """Subscribe and wait until the server has processed it. Requires a non-verbose connection.
+
+        A message may arrive before that confirmation, for example a server's periodic event. The next read returns it.
+        """
         tokens = ["SUB", subject, *([queue] if queue else []), sid]
-        await self.send(" ".join(tokens).encode() + b"\r\n")
-        await self.ping_pong()
+        await self.send(" ".join(tokens).encode() + b"\r\nPING\r\n")
+        early: list[bytes] = []
+        with self._deadline(EXPECT_TIMEOUT_S, lambda: f"the PONG after SUB {subject}"):
+            while (item := await self._next_item()).startswith((b"MSG ", b"HMSG ")):
+                early.append(item)
+        assert item == b"PONG\r\n", self._format_mismatch("PONG", item)
+        self._early_messages.extend(early)
 
     async def publish(self, subject: str, payload: bytes = b"", *, reply: str = "") -> None:
         """Publish and wait until the server has processed it. Requires a non-verbose connection."""
@@ -173,6 +183,8 @@ class RawClient:
     # Internals
 
     async def _next_item(self) -> bytes:
+        if self._early_messages:
+            return self._early_messages.popleft()
         while True:
             item = self._splitter.take()
             if item is None:
