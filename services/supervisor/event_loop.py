@@ -79,6 +79,7 @@ class SupervisorLoop:
             monotonic_ns=time.monotonic_ns,
         )
         self._specs = {spec.name: spec for spec in node.plan.roles}
+        self._has_router = any(spec.number for spec in node.plan.roles)
         self._restarts = RestartSchedule()
         self._finished: set[str] = set()
         self._enter_phase(Phase.SERVING)
@@ -248,6 +249,8 @@ class SupervisorLoop:
                 self._log.write("WRN", f"Role {process.spec.name} dropped {record.count} log lines")
             case Ready():
                 self._on_ready(process, record)
+            case Failed() if self._serves_without(process):
+                self._log.write("ERR", record.text)
             case Failed():
                 self._log.write("FTL", record.text)
                 self._exit_code = EXIT_FAILED
@@ -265,6 +268,10 @@ class SupervisorLoop:
                 self._reloads.on_applied(process.spec.name, loaded_at_ns=record.loaded_at_ns)
             case _:
                 assert_never(record)
+
+    def _serves_without(self, process: RoleProcess) -> bool:
+        """Return whether the node has clients to serve while this role cannot start, for example on a failing disk."""
+        return self._ready_logged and process.incarnation > 0 and not process.spec.number and self._has_router
 
     def _relay_account_lookup(self, record: LookupAccount | AccountLookupDone) -> None:
         """Relay an account lookup from a router to the resolver, or the result back."""
@@ -337,7 +344,9 @@ class SupervisorLoop:
     def _schedule_restart(self, process: RoleProcess, exit_message: str, *, is_requested: bool) -> None:
         name = process.spec.name
         now_ns = time.monotonic_ns()
-        decision = self._restarts.on_exit(name, ready_since_ns=process.ready_since_ns, now_ns=now_ns)
+        decision = self._restarts.on_exit(
+            name, ready_since_ns=process.ready_since_ns, now_ns=now_ns, may_give_up=not self._serves_without(process)
+        )
         match decision:
             case RestartAt():
                 wait_ms = (decision.at_ns - now_ns) // 1_000_000

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import resource
+import signal
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -11,8 +13,10 @@ from pathlib import Path
 import pytest
 
 from services.jetstream_node.storage.meta_store import CHECKPOINT_ENTRIES
+from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, jetstream_client
+from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.small_disks import small_disk
@@ -114,3 +118,42 @@ async def test_failed_checkpoint_of_the_meta_state_is_logged_and_repeated(tmp_pa
                     await js.api("STREAM.UPDATE.KEPT", name="KEPT", description=str(number))
                 await eventually(lambda: "cannot write a file that its store must have" in server.log_text())
             await eventually(lambda: "KEPT" in (store / "streams.json").read_text())
+
+
+async def test_clients_stay_connected_while_jetstream_cannot_restart(tmp_path: Path) -> None:
+    async with start(tmp_path) as (server, js):
+        await js.create_stream("S")
+        await js.publish("S.a")
+        # The role cannot read a directory in the place of its file, as on a disk that returns errors.
+        pid, node_file = server.role_pid("nf-jetstream"), tmp_path / "jetstream" / "node.json"
+        os.kill(pid, signal.SIGSTOP)
+        node_file.rename(tmp_path / "saved")
+        node_file.mkdir()
+        os.kill(pid, signal.SIGKILL)
+        await eventually(
+            lambda: server.log_text().count("[ERR] Can't start JetStream") > FAILED_STARTS_MAX, within_s=30
+        )
+        await js.client.ping_pong()
+        assert (await get(server, "/healthz")).status == 503
+        node_file.rmdir()
+        (tmp_path / "saved").rename(node_file)
+        await wait_for_health(server, "")
+        assert (await js.publish("S.a"))["seq"] == 2
+
+
+async def test_cluster_forms_although_a_node_cannot_record_its_vote_at_first(tmp_path: Path) -> None:
+    with small_disk(tmp_path, megabytes=512) as disk:
+        cluster = JetStreamCluster(
+            disk, count=3, kind=ServerKind.NATSFLEET, more="", jetstream="", tags={}, networks=None
+        )
+        try:
+            await cluster.start("n1")
+            first = cluster.servers["n1"]
+            with immutable(cluster.store("n1") / "jetstream" / "node.json"):
+                await cluster.start("n2", "n3")
+                await eventually(lambda: "cannot write a file that its store must have" in first.log_text())
+            await cluster.wait_ready()
+            await cluster.wait_for_all_peers()
+            assert "Role jetstream_node" not in first.log_text()
+        finally:
+            await cluster.kill(*cluster.servers)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
@@ -77,6 +76,7 @@ class MetaGroup:
         self._proposed_index = 0
         self._may_bootstrap = True
         self._has_diverged = False
+        self._write_error = ""
         self.supercluster: Final = Supercluster(nodes, meta.machine, log)
 
     async def run(self, listener: MetaGroupListener, standalone: bool) -> None:
@@ -153,13 +153,24 @@ class MetaGroup:
         )
         self._nodes.update_local(local)
 
+    def _save(self, vote: BootstrapVote) -> bool:
+        """Write `node.json` and return whether that worked. A new error is logged."""
+        try:
+            self._file.save(vote)
+        except OSError as error:
+            if (problem := error.strerror or str(error)) != self._write_error:
+                self._log.error(f"JetStream cannot write a file that its store must have: {error}")
+            self._write_error = problem
+            return False
+        self._write_error = ""
+        return True
+
     def _update_identity(self) -> None:
         """Persist this node's meta group ID, and whether that group has held a stream."""
         file = self._file
         if not file.has_data and (self._meta.machine.has_held_streams or self._worker.groups):
             file.has_data = True
-            with suppress(OSError):  # disk full; the flag is derived again at the next start
-                file.save(file.vote)
+            self._save(file.vote)  # if that fails, the next start derives the flag again
         if file.meta_id == meta_identity.UNKNOWN:
             has_bootstrapped = self._is_member and not file.vote.group_exists and len(self._meta.machine.nodes) <= 1
             # Without a replica of the meta group, nothing shows that the streams on disk belong to the adopted one.
@@ -174,14 +185,16 @@ class MetaGroup:
         """Persist whether this node may create the meta group again if it loses its WAL."""
         if self._file.is_alone != is_alone:
             self._file.is_alone = is_alone
-            with suppress(OSError):  # disk full; the next start derives it again
-                self._file.save(self._file.vote)
+            self._save(self._file.vote)  # if that fails, the next start derives the flag again
 
     def _adopt(self, meta_id: int) -> None:
-        if meta_id != self._file.meta_id:
-            self._file.meta_id = meta_id
-            self._file.save(replace(self._file.vote, group_exists=True))
+        if meta_id == (earlier := self._file.meta_id):
+            return
+        self._file.meta_id = meta_id
+        if self._save(replace(self._file.vote, group_exists=True)):
             self._worker.operate(SetMetaId(meta_id))
+        else:
+            self._file.meta_id = earlier
 
     async def _resolve_conflict(self, listener: MetaGroupListener) -> None:
         if self._has_diverged:
@@ -244,7 +257,7 @@ class MetaGroup:
             self._worker.operate(LeaveMeta())
         self._worker.stop()
         file.meta_id = meta_identity.UNKNOWN
-        file.save(BootstrapVote(group_exists=True))
+        self._save(BootstrapVote(group_exists=True))  # if that fails, the next process decides again
         listener.restart()
         await trio.sleep_forever()
 
@@ -258,7 +271,7 @@ class MetaGroup:
         self._worker.stop()
         if not self._file.has_data:
             self._file.meta_id = meta_identity.UNKNOWN
-            self._file.save(self._file.vote)
+            self._save(self._file.vote)
         listener.restart()
         await trio.sleep_forever()
 
@@ -266,7 +279,7 @@ class MetaGroup:
         if self._is_member:
             if not self._file.vote.group_exists:
                 # Ensure that this node never bootstraps a second group, even if it loses its WAL.
-                self._file.save(replace(self._file.vote, group_exists=True))
+                self._save(replace(self._file.vote, group_exists=True))
             return
         if not self._may_bootstrap or self.supercluster.find_twin(self._nodes.local.home):
             return
@@ -290,8 +303,8 @@ class MetaGroup:
             return
         match decision:
             case BootstrapVote() as vote:
-                self._file.save(vote)
-                self._nodes.announce()
+                if self._save(vote):
+                    self._nodes.announce()
             case Join(nodes=nodes):
                 self._worker.join_meta(nodes)
             case Bootstrap() if not self._nodes.waiting_for:

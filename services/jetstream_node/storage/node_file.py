@@ -126,23 +126,23 @@ class NodeFile:
                     self._files.keep(file, copy.text)
 
     def save(self, vote: BootstrapVote) -> None:
-        """Set the vote and write the file durably."""
+        """Write the file durably with this vote. After an OSError, the node still has its earlier vote."""
+        self._write(FILES if self.is_complete else (FILE,), vote)
         self.vote = vote
-        self._write(FILES if self.is_complete else (FILE,))
 
     def complete(self) -> None:
         """Add the second copy, once the store has its other required files. May raise OSError."""
         if not self.is_complete:
-            self._write(FILES[::-1])
+            self._write(FILES[::-1], self.vote)
             self.is_complete = True
 
-    def _write(self, files: Sequence[str]) -> None:
+    def _write(self, files: Sequence[str], vote: BootstrapVote) -> None:
         has_copy = len(files) > 1
         self._revision += has_copy
         stored = StoredNode(
             self.node_id,
-            self.vote.voted_for,
-            self.vote.group_exists,
+            vote.voted_for,
+            vote.group_exists,
             self.meta_id,
             self.has_data,
             guest_of=self.guest_of or msgspec.UNSET,

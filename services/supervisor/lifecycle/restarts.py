@@ -2,7 +2,7 @@
 
 The first restart is immediate, so a killed router is back within a second. Later restarts use capped exponential
 backoff. The node gives up on a role that exits `FAILED_STARTS_MAX` times in a row without becoming ready. A role that
-becomes ready between crashes is restarted indefinitely.
+becomes ready between crashes is restarted indefinitely, and so is one without which the node can go on serving clients.
 """
 
 from __future__ import annotations
@@ -41,7 +41,9 @@ class GiveUp(Struct, frozen=True, kw_only=True):
     failed_starts: int
 
 
-def decide_restart(history: CrashHistory, *, ready_since_ns: int | None, now_ns: int) -> RestartAt | GiveUp:
+def decide_restart(
+    history: CrashHistory, *, ready_since_ns: int | None, now_ns: int, may_give_up: bool = True
+) -> RestartAt | GiveUp:
     """Decide whether and when to restart a role that just exited. `ready_since_ns` is None if it never became ready."""
     if ready_since_ns is None:
         updated = replace(history, crashes=history.crashes + 1, failed_starts=history.failed_starts + 1)
@@ -49,7 +51,7 @@ def decide_restart(history: CrashHistory, *, ready_since_ns: int | None, now_ns:
         updated = CrashHistory(crashes=1)
     else:
         updated = CrashHistory(crashes=history.crashes + 1)
-    if updated.failed_starts >= FAILED_STARTS_MAX:
+    if may_give_up and updated.failed_starts >= FAILED_STARTS_MAX:
         return GiveUp(failed_starts=updated.failed_starts)
     return RestartAt(at_ns=now_ns + backoff_ns(updated.crashes), history=updated)
 
@@ -72,10 +74,12 @@ class RestartSchedule:
         self._due_ns: dict[str, int] = {}
         self._incarnations: Counter[str] = Counter()
 
-    def on_exit(self, role: str, *, ready_since_ns: int | None, now_ns: int) -> RestartAt | GiveUp:
+    def on_exit(
+        self, role: str, *, ready_since_ns: int | None, now_ns: int, may_give_up: bool = True
+    ) -> RestartAt | GiveUp:
         """Record a crash and schedule a restart, unless the role has failed to start too often."""
         history = self._histories.get(role, CrashHistory())
-        decision = decide_restart(history, ready_since_ns=ready_since_ns, now_ns=now_ns)
+        decision = decide_restart(history, ready_since_ns=ready_since_ns, now_ns=now_ns, may_give_up=may_give_up)
         if isinstance(decision, RestartAt):
             self._histories[role] = decision.history
             self._due_ns[role] = decision.at_ns
