@@ -81,9 +81,9 @@ class JetStreamService:
         self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
-        self._monitoring = build_monitoring(core, router, server_info(options, plan.identity))
         listen = partial(api.server.listen, resources.worker)
         self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
+        operators = options.operators
         self._loading = AccountLoading(
             core.registry,
             core.leaders,
@@ -91,7 +91,9 @@ class JetStreamService:
             resources.worker,
             domain=core.settings.domain,
             look_up=self._look_up,
+            machine=core.meta.machine if operators.has_dynamic_resolver and not operators.is_full else None,
         )
+        self._monitoring = build_monitoring(core, router, server_info(options, plan.identity), self._loading)
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -149,8 +151,7 @@ class JetStreamService:
         if operators.enabled and system is not None:
             self._core.store.subscribe([(system, LOAD_ACCOUNT, "", LOAD_ACCOUNT_TAG)])
             nursery.start_soon(self._loading.remove_markers)
-        if operators.has_dynamic_resolver and not operators.is_full:
-            nursery.start_soon(self._loading.load_stream_owners, self._core.meta.machine)
+        nursery.start_soon(self._loading.load_stream_owners)
 
     def _look_up(self, account: str) -> None:
         if self._resolver is not None:

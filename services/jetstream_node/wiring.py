@@ -22,6 +22,7 @@ from services.jetstream_node.api.routing import RequestRouter
 from services.jetstream_node.api.server import ApiServer
 from services.jetstream_node.api.stream_handlers import StreamHandlers
 from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.cluster.account_loading import AccountLoading
 from services.jetstream_node.cluster.info import ClusterContext
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
@@ -276,10 +277,12 @@ def build_api(core: Core) -> Api:
     return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
 
 
-def build_monitoring(core: Core, router: RouterLink, info: ServerInfo) -> SystemEndpoints:
+def build_monitoring(core: Core, router: RouterLink, info: ServerInfo, loading: AccountLoading) -> SystemEndpoints:
     """Construct the monitoring and maintenance endpoints."""
     accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
-    health = HealthMonitor(core.store, core.registry, core.reconciler, core.nodes, leaders, router)
+    health = HealthMonitor(
+        core.store, core.registry, core.reconciler, core.nodes, leaders, router, list_unloaded=loading.list_unloaded
+    )
     collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine, core.settings.name)
     return SystemEndpoints(
         core.resources.engine,

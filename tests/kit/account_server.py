@@ -29,6 +29,10 @@ class AccountServer:
         """Set the JWT served for an account."""
         self._pages[PATH + account.public] = jwt
 
+    def remove(self, account: Issuer) -> None:
+        """Stop serving an account."""
+        del self._pages[PATH + account.public]
+
     async def serve(self, stream: trio.SocketStream) -> None:
         """Serve one connection until it closes."""
         received = b""

@@ -72,7 +72,7 @@ async def test_first_api_request_of_an_account_is_answered_on_every_server(accou
             assert answer.get("error", {}).get("err_code") == (None if limits else NOT_ENABLED_FOR_ACCOUNT)
 
 
-async def test_streams_open_after_a_restart_without_any_client(accounts, fleet):
+async def test_restarted_node_is_unhealthy_until_it_has_fetched_the_accounts_of_its_streams(accounts, fleet):
     operator = Operator(fleet.folder)
     await start_cluster(fleet, accounts, operator)
     async with connected_client(fleet["n1"], **login(operator.app)) as client:
@@ -80,9 +80,19 @@ async def test_streams_open_after_a_restart_without_any_client(accounts, fleet):
         await js.create_stream("S", num_replicas=3)
         await js.wait_for_stream_interest("S.a")
         await js.publish("S.a")
+    accounts.remove(operator.app)
     for step in (fleet.kill, fleet.restart):
         for name in NODES:
             step(name)
+    await trio.to_thread.run_sync(fleet.servers["n1"].wait_ready)
+
+    async def names_the_stream():
+        return "> S' is not current: the resolver has not" in (await get(fleet["n1"], "/healthz")).json().get(
+            "error", ""
+        )
+
+    await eventually(names_the_stream, within_s=60)
+    accounts.put(operator.app, operator.app_jwt)
     await wait_until_healthy(fleet)
     for name in NODES:
 

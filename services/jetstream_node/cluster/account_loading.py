@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.tags import LOAD_ACCOUNT_TAG
@@ -26,7 +26,10 @@ WAITING_MAX: Final = 10_000
 
 
 class AccountLoading:
-    """Serves `LOAD_ACCOUNT`, and loads the accounts that own streams. `look_up` asks the resolver for an account."""
+    """Serves `LOAD_ACCOUNT`, and loads the accounts that own streams. `look_up` asks the resolver for an account.
+
+    `machine` is given only with a cache or URL resolver. The others load the owners of streams by themselves.
+    """
 
     def __init__(
         self,
@@ -37,7 +40,9 @@ class AccountLoading:
         *,
         domain: str,
         look_up: Callable[[str], None],
+        machine: MetaStateMachine | None,
     ) -> None:
+        self._machine = machine
         self._registry = registry
         self._leaders = leaders
         self._publisher = publisher
@@ -85,15 +90,19 @@ class AccountLoading:
                 del self._marked_until[number]
                 self._worker.unsubscribe([(number, self._marker, LOAD_ACCOUNT_TAG)])
 
-    async def load_stream_owners(self, machine: MetaStateMachine) -> None:
-        """Keep asking for the missing accounts of streams, which a cache or URL resolver does not load by itself."""
+    def list_unloaded(self) -> list[StreamAssignment]:
+        """Return the streams whose account the resolver has yet to supply."""
+        machine, registry = self._machine, self._registry
+        if machine is None or len(registry.by_group) >= len(machine.assignments):
+            return []
+        return [each for each in machine.assignments.values() if registry.find_account(each.account) is None]
+
+    async def load_stream_owners(self) -> None:
+        """Keep asking for the missing accounts of streams."""
         asked: set[str] = set()
         pause_s, retry_at = CHECK_INTERVAL_S, 0.0
-        while True:
-            missing: set[str] = set()
-            if len(self._registry.by_group) < len(machine.assignments):
-                owners = {assignment.account for assignment in machine.assignments.values()}
-                missing = {owner for owner in owners if self._registry.find_account(owner) is None}
+        while self._machine is not None:
+            missing = {assignment.account for assignment in self.list_unloaded()}
             if missing - asked or trio.current_time() >= retry_at:
                 pause_s = CHECK_INTERVAL_S if missing - asked else min(2 * pause_s, RETRY_MAX_S)
                 asked, retry_at = missing, trio.current_time() + pause_s

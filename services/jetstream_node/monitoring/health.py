@@ -10,7 +10,8 @@ import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.monitoring.healthz import NodeHealth
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.monitoring.healthz import NodeHealth, UnloadedStream
 from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -48,7 +49,10 @@ async def find_unhealthy(store: StreamStore) -> dict[int, str]:
 
 
 class HealthMonitor:
-    """Evaluates the health of this node and its replicas."""
+    """Evaluates the health of this node and its replicas.
+
+    `list_unloaded` returns the streams whose account the resolver has yet to supply.
+    """
 
     def __init__(
         self,
@@ -58,7 +62,10 @@ class HealthMonitor:
         nodes: Membership,
         leaders: LeaderTracker,
         router: RouterLink,
+        *,
+        list_unloaded: Callable[[], list[StreamAssignment]],
     ) -> None:
+        self._list_unloaded = list_unloaded
         self._store = store
         self._registry = registry
         self._reconciler = reconciler
@@ -83,6 +90,9 @@ class HealthMonitor:
         assignments = [
             stream.assignment for _, stream in self._registry.by_group.values() if local_id in stream.assignment.peers
         ]
+        unloaded = [
+            UnloadedStream(each.account, each.config.name) for each in self._list_unloaded() if local_id in each.peers
+        ]
         faults = {assignment.group: self._reconciler.unavailable_reason(assignment) for assignment in assignments}
         try:
             if stall := describe_stall(self._store.stalled_s()):
@@ -99,7 +109,11 @@ class HealthMonitor:
             group: fault or _REASONS[unhealthy[group]] for group, fault in faults.items() if fault or group in unhealthy
         }
         return NodeHealth(
-            is_lame_duck=self._router.info.lame_duck, storage=self._store.failure, meta=meta, streams=streams
+            is_lame_duck=self._router.info.lame_duck,
+            storage=self._store.failure,
+            meta=meta,
+            streams=streams,
+            unloaded=unloaded,
         )
 
     async def unless_blocked(self, query: Callable[[], Awaitable[T]], *, after_s: float = BLOCKED_S) -> T:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct, field
@@ -24,6 +24,13 @@ FIELDS: Final = {
 _LIVENESS: Final = ("js-enabled", "js-enabled-only")
 
 
+class UnloadedStream(Struct, frozen=True):
+    """A stream that is assigned to this node, but stays closed until its account is loaded."""
+
+    account: str
+    stream: str
+
+
 class NodeHealth(Struct, frozen=True, kw_only=True):
     """Error messages for storage, the meta group and each assigned stream (by group). Empty if healthy."""
 
@@ -31,6 +38,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     storage: str = ""
     meta: str = ""
     streams: Mapping[int, str] = field(default_factory=dict)
+    unloaded: Sequence[UnloadedStream] = ()
 
 
 class _Fault(Struct, frozen=True):
@@ -81,16 +89,17 @@ def _node_fault(options: Mapping[str, Any], health: NodeHealth) -> _Fault | None
 
 
 def _stream_faults(options: Mapping[str, Any], accounts: Collection[Account], health: NodeHealth) -> Iterator[_Fault]:
-    for account in accounts if health.streams else ():
-        for stream in account.streams.values():
-            target = {"account": account.name, "stream": stream.name}
-            if stream.group in health.streams and all(
-                options.get(key, "") in ("", name) for key, name in target.items()
-            ):
-                text = (
-                    f"JetStream stream '{account.name} > {stream.name}' is not current: {health.streams[stream.group]}"
-                )
-                yield _Fault(503, "STREAM", text, target)
+    problems = [(each.account, each.stream, "the resolver has not supplied its account") for each in health.unloaded]
+    problems += [
+        (account.name, stream.name, health.streams[stream.group])
+        for account in (accounts if health.streams else ())
+        for stream in account.streams.values()
+        if stream.group in health.streams
+    ]
+    for account, stream, problem in problems:
+        target = {"account": account, "stream": stream}
+        if all(options.get(key, "") in ("", name) for key, name in target.items()):
+            yield _Fault(503, "STREAM", f"JetStream stream '{account} > {stream}' is not current: {problem}", target)
 
 
 def _check_exists(

@@ -406,8 +406,8 @@ class Reconciler:
     async def _open(self, replica: ReplicaState, assignment: StreamAssignment) -> None:
         name, replica.on_disk = assignment.config.name, True
         if assignment.group not in self._registry.by_group:
-            replica.open_error = f"account {assignment.account!r} no longer exists"
-            self._log.warn(f"JetStream: cannot open stream {name!r}: account {assignment.account!r} no longer exists")
+            replica.open_error = f"account {assignment.account!r} is not loaded yet, or no longer exists"
+            self._log.warn(f"JetStream: cannot open stream {name!r}: {replica.open_error}")
             return
         try:
             await self._store.open(assignment)
