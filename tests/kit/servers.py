@@ -267,13 +267,15 @@ def _process_ids() -> list[int]:
 
 def _is_in_session(pid: int, session: int) -> bool:
     with suppress(ProcessLookupError, PermissionError, FileNotFoundError):
-        # Ignore zombies: they have exited and only need to be reaped.
-        return os.getsid(pid) == session and _state(pid) not in "ZX"
+        return os.getsid(pid) == session and not _has_exited(pid)
     return False
 
 
-def _state(pid: int) -> str:
-    return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0]
+def _has_exited(pid: int) -> bool:
+    """A process is a zombie once its main thread has ended, but it holds its ports and locks until the last one has."""
+    fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+    state, threads = fields[0], int(fields[17])
+    return state in "ZX" and threads <= 1
 
 
 def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Server:
