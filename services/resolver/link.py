@@ -37,7 +37,8 @@ class RouterLink:
 
     def publish(self, subject: str, body: bytes, *, reply: str = "") -> None:
         """Publish a message, buffering it while disconnected."""
-        self._outbox += f"PUB {subject} {reply} {len(body)}\r\n".encode() + body + b"\r\n"
+        line = f"PUB {subject} {reply} {len(body)}\r\n".encode(errors="surrogateescape")
+        self._outbox += line + body + b"\r\n"
         self._has_more.set()
 
     async def run(self, on_messages: Callable[[Sequence[Message]], Awaitable[None]]) -> None:

@@ -8,12 +8,16 @@ from msgspec import Struct
 
 from services.shared.wire.message_line import parse_message_line, split_line
 
-_LINE_BYTES_MAX: Final = 64 * 1024
+_LINE_BYTES_MAX: Final = 16 << 20
+"""Another server may send lines of 16 times `max_control_line`."""
 _CRLF: Final = b"\r\n"
 
 
 class Message(Struct, frozen=True, kw_only=True):
-    """A received message. Headers without a body indicate a "no responders" status."""
+    """A received message. Headers without a body indicate a "no responders" status.
+
+    `reply` keeps bytes that are not UTF-8 as surrogate escapes.
+    """
 
     subject: str
     reply: str
@@ -46,7 +50,7 @@ class MessageParser:
                 messages.append(
                     Message(
                         subject=line.subject.decode(errors="replace"),
-                        reply=line.reply.decode(errors="replace"),
+                        reply=line.reply.decode(errors="surrogateescape"),
                         headers=message[: line.header_bytes],
                         body=message[line.header_bytes :],
                     )

@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 import trio
 
+from services.shared.wire.untrusted_json import parse_json
 from tests.conftest import Dial, StartServer
+from tests.kit.clusters import cluster_config
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block
 from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, resolver_preload_config, user_jwt
@@ -300,3 +302,27 @@ async def test_scope_with_default_limits_written_out_is_unchanged(
     await client.connect(jwt=jwt, sig=USER.sign(client.info["nonce"]))
     await send_request(system, UPDATE, with_template(subs=-1, data=-1, payload=-1))
     await client.ping_pong()
+
+
+@pytest.mark.parametrize("reply", [b"\xff" * 4000, b"r" * 12_000], ids=["not UTF-8", "above the limit"])
+async def test_long_reply_subject_does_not_close_the_resolvers_link(dial: Dial, reply: bytes) -> None:
+    """A peer may send a reply subject that is longer than this server's `max_control_line`."""
+    async with (
+        running_server(ServerKind.NATSFLEET, config=CONFIG + cluster_config()) as server,
+        running_server(
+            ServerKind.NATSFLEET,
+            config=CONFIG + "max_control_line: 16000\n" + cluster_config(routes=(server.port("cluster"),)),
+        ) as peer,
+    ):
+        system = await connect_as(peer, dial, SYSTEM)
+        await system.send(b"SUB %b 1\r\n" % reply)
+
+        async def both_resolvers_answer() -> bool:
+            await system.send(b"PUB %b %b 0\r\n\r\n" % (LIST.encode(), reply))
+            with trio.move_on_after(1):
+                items = [await system.next_item() for _ in range(2)]
+                return len({parse_json(item.split(b"\r\n")[1])["server"]["id"] for item in items}) == 2
+            return False
+
+        await eventually(both_resolvers_answer)
+        assert "Role link to resolver - Closed" not in server.log_text() + peer.log_text()

@@ -35,4 +35,4 @@ def test_oversized_line_is_rejected() -> None:
     parser = MessageParser()
     with pytest.raises(ValueError, match="control line exceeds"):
         for _ in range(100):
-            parser.feed(b"x" * 1024)
+            parser.feed(b"x" * (1 << 20))

@@ -41,7 +41,8 @@ impl Engine {
             Some(conn) if conn.closing.is_none() => {
                 conn.last_in_ns = now_ns;
                 Limits {
-                    control_line_max,
+                    // A role answers on reply subjects that clients and peers choose, and those must not close its link.
+                    control_line_max: if conn.kind.is_in_node() { usize::MAX / 2 } else { control_line_max },
                     payload_max: conn.admission.payload_max,
                     headers: conn.admission.options.headers,
                 }
