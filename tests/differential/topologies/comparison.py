@@ -42,8 +42,11 @@ class Result(NamedTuple):
 
 async def compare(topology: Topology) -> Result:
     """Run the topology twice at once, and probe both runs until they agree in two rounds in a row."""
-    everything = [server for cluster in topology.clusters for server in cluster.servers]
-    async with running_networks(topology, everything, topology.nats_servers) as (oracle, tested):
+    everything = tuple(server for cluster in topology.clusters for server in cluster.servers)
+    # With a cache resolver, nats-server sometimes loses a gateway's interest in an account that it has yet to fetch.
+    resolver = "memory" if topology.resolver == "cache" else topology.resolver
+    reference = replace(topology, nats_servers=everything, resolver=resolver)
+    async with running_networks(reference, topology) as (oracle, tested):
         result = await _compare_rounds(topology, oracle, tested, is_after_cut=False)
         if topology.cut is None or result.faults:
             return result

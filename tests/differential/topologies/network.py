@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections import defaultdict
-from collections.abc import AsyncIterator, Collection
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -23,9 +23,13 @@ ROUTES_PER_PEER = 4
 """The default pool, and the system account's route."""
 RECENT_S = 2.2
 """Gateways prefix a reply subject that was subscribed within the last two seconds."""
+LAST_LINES_S = 1.0
+"""A server that fails to start closes its listeners before it logs the cause."""
 QUIET_S = 0.03
 PASSES_MAX = 50
-_spare_ports: list[int] = []
+SPARE_PORTS_MIN = 500
+"""A port is reused only after this many others, so that no connection reaches the listener of a killed server."""
+_spare_ports: deque[int] = deque()
 
 
 class Event(NamedTuple):
@@ -47,7 +51,9 @@ class Network:
     def __init__(self, topology: Topology, stack: AsyncExitStack) -> None:
         self._topology = topology
         self._stack = stack
-        self._ports = defaultdict(lambda: _spare_ports.pop() if _spare_ports else free_ports(1)[0])
+        self._ports = defaultdict(
+            lambda: _spare_ports.popleft() if len(_spare_ports) > SPARE_PORTS_MIN else free_ports(1)[0]
+        )
         stack.callback(lambda: _spare_ports.extend(self._ports.values()))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="natsfleet-topology-")))
         self.internal_errors = folder / "internal-errors"
@@ -59,7 +65,7 @@ class Network:
         self.rounds: list[Observation] = []
         """A message that arrives late is still added to its own round."""
 
-    async def start(self, nats_servers: Collection[str]) -> None:
+    async def start(self) -> None:
         topology = self._topology
         if topology.resolver == "url":
             web = await asyncio.start_server(self._serve_jwt, "127.0.0.1", self._ports["", "accounts"])
@@ -71,7 +77,7 @@ class Network:
         for cluster in topology.clusters:
             for index, name in enumerate(cluster.servers):
                 self._servers[name] = server = Server(
-                    ServerKind.NATS_SERVER if name in nats_servers else ServerKind.NATSFLEET,
+                    ServerKind.NATS_SERVER if name in topology.nats_servers else ServerKind.NATSFLEET,
                     config=self._configuration.text(cluster, index),
                     listen=f"127.0.0.1:{self._ports[name, 'clients']}",
                     more_environment={REPORT_FILE_VARIABLE: str(self.internal_errors)},
@@ -206,17 +212,18 @@ def _remove(server: Server) -> None:
 
 
 @asynccontextmanager
-async def running_networks(topology: Topology, *nats_servers: Collection[str]) -> AsyncIterator[list[Network]]:
-    """Run the topology once for each choice of the servers that are nats-server."""
+async def running_networks(*topologies: Topology) -> AsyncIterator[list[Network]]:
+    """Run the topologies side by side."""
     async with AsyncExitStack() as stack:
-        networks = [Network(topology, stack) for _ in nats_servers]
+        networks = [Network(topology, stack) for topology in topologies]
         try:
             async with asyncio.TaskGroup() as tasks:
-                for network, names in zip(networks, nats_servers, strict=True):
-                    tasks.create_task(network.start(names))
+                for network in networks:
+                    tasks.create_task(network.start())
             yield networks
             for network in networks:
                 assert not network.internal_errors.exists(), network.internal_errors.read_text()
         except Exception as error:
+            await asyncio.sleep(LAST_LINES_S)
             error.add_note("\n".join(network.logs() for network in networks))
             raise
