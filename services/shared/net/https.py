@@ -29,6 +29,7 @@ _SUITES: Final = {
 _CURVES: Final = {"CurveP256": "prime256v1", "CurveP384": "secp384r1", "CurveP521": "secp521r1"}
 """Curves that have different names in OpenSSL."""
 _WEAK_CHAIN_ERRORS: Final = ("CA_MD_TOO_WEAK", "CA_KEY_TOO_SMALL")
+_MFD_CLOEXEC: Final = 1
 
 
 def build_tls_context(options: TlsOptions) -> ssl.SSLContext:
@@ -81,7 +82,7 @@ def _build(protocol: int, options: TlsOptions) -> ssl.SSLContext:
 
 def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
     # `ssl` loads keys only from a path, and only in strict PEM. A file in memory keeps the key off the disk.
-    with open(os.memfd_create("tls"), "wb", buffering=0) as file:
+    with open(_create_memory_file(), "wb", buffering=0) as file:
         file.write(b"".join(PemBlock(kind=CERTIFICATE, der=der).encode() for der in pair.chain))
         file.write(pair.key_block.encode())
         path = f"/proc/self/fd/{file.fileno()}"
@@ -94,6 +95,17 @@ def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
             suites = [suite["name"] for suite in context.get_ciphers()]
             context.set_ciphers(":".join(("@SECLEVEL=0", *suites)))
             context.load_cert_chain(path)
+
+
+def _create_memory_file() -> int:
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("tls")
+    import ctypes  # lazy: only needed on a Python that was built for an old C library, as conda-forge's are
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"tls", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "cannot create a file in memory for the TLS key")
+    return descriptor
 
 
 def _choose_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:
