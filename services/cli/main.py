@@ -39,11 +39,11 @@ Usage: natsfleet COMMAND [FLAGS]
   rolling-upgrade compose|systemd|processes
                     replace the nodes of a cluster one at a time
   migrate --from URL --to URL
-                    move an account's streams and consumers from a running nats-server
+                    move streams and consumers from a running nats-server, or back
   redrive STREAM    send the dead letters in STREAM back to their origins
   version [--json]  print version information
 
-FLAGS are the same as for nats-server; see `natsfleet server --help`.
+Every command has --help. FLAGS are the same as for nats-server; see `natsfleet server --help`.
 Roles that are started separately connect to each other if they use the same configuration.
 """
 
@@ -85,6 +85,13 @@ def main(arguments: list[str] | None = None) -> int:
             return int(import_module(TOOLS[tool]).main(flags))
         case "version" if flags == ["--json"]:
             _print_versions()
+            return 0
+        case "version" if flags in (["--help"], ["-h"]):
+            from services.shared.process.command_line import add_json_option, command_parser
+
+            parser = command_parser("natsfleet version", "Prints the version.", example="natsfleet version --json")
+            add_json_option(parser)
+            parser.print_help()
             return 0
         case "version" | "--version" | "-v":
             print(f"{PRODUCT} {PRODUCT_VERSION}, compatible with {SERVER_PROGRAM} {COMPATIBLE_RELEASE}")

@@ -5,11 +5,14 @@ The exit code suits health checks: 0 if every expected role is ready, 1 otherwis
 
 from __future__ import annotations
 
+import glob
 import os
 from collections.abc import Mapping
+from typing import TypedDict
 
 from msgspec import Struct
 
+from services.shared.process.command_line import add_json_option, command_parser, print_json
 from services.supervisor.node.plan import UP_DATA_DIR
 from services.supervisor.status.readiness import (
     SUPERVISOR,
@@ -21,11 +24,25 @@ from services.supervisor.status.readiness import (
 )
 
 
+class NodeSummary(TypedDict):
+    """One node in the output of `--json`. `roles` has "ready" for each role, or why it is not."""
+
+    name: str
+    run_dir: str
+    pid: int | None
+    ready: bool
+    roles: dict[str, str]
+
+
 class Status(Struct, frozen=True, kw_only=True):
     """The output lines for one node, and whether all of its roles are ready."""
 
     lines: tuple[str, ...]
-    is_up: bool
+    summary: NodeSummary
+
+    @property
+    def is_up(self) -> bool:
+        return self.summary["ready"]
 
 
 def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[int], run_dir: str) -> Status:
@@ -33,37 +50,64 @@ def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[in
     supervisors = [records[name] for name in sorted(records) if name.startswith(SUPERVISOR)]
     node = next((supervisor for supervisor in supervisors if supervisor.pid in alive), None)
     if node is None:
-        return Status(lines=(f"no node is running in {run_dir}",), is_up=False)
-    lines = [f"node        pid {node.pid}, {_format_ports(node)}, since {node.since}"]
-    is_up = True
+        summary = NodeSummary(name="", run_dir=run_dir, pid=None, ready=False, roles={})
+        return Status(lines=(f"no node is running in {run_dir}",), summary=summary)
+    name = f"{node.name}, " if node.name else ""
+    lines = [f"node        {name}pid {node.pid}, {_format_ports(node)}, since {node.since}"]
+    roles = {}
     for role in (role for supervisor in supervisors for role in supervisor.roles):
         record = records.get(role)
-        if record is None or record.pid not in alive:
-            lines.append(f"{role:11} not ready")
-            is_up = False
+        if record is None or record.pid not in alive or record.problem:
+            roles[role] = f"not ready: {record.problem}" if record and record.pid in alive else "not ready"
+            lines.append(f"{role:11} {roles[role]}")
         else:
+            roles[role] = "ready"
             lines.append(f"{role:11} ready, pid {record.pid}, {_format_ports(record)}, since {record.since}")
-    return Status(lines=tuple(lines), is_up=is_up)
+    is_up = all(state == "ready" for state in roles.values())
+    summary = NodeSummary(name=node.name, run_dir=run_dir, pid=node.pid, ready=is_up, roles=roles)
+    return Status(lines=tuple(lines), summary=summary)
 
 
-def print_status(data_dirs: list[str], *, temp_dir: str) -> int:
-    """Print the status of the nodes in `data_dirs`, or by default of those in ./data and the temporary directory."""
-    paths = [os.path.join(data_dir, "run") for data_dir in data_dirs]
+def print_status(arguments: list[str], *, temp_dir: str) -> int:
+    """Run the command and return the exit code."""
+    parser = command_parser(
+        "natsfleet status",
+        "Shows which roles of the nodes on this machine are ready. `natsfleet health` also checks quorum and replicas.",
+        example="natsfleet status /var/lib/natsfleet",
+        exit_codes="0 if all roles are ready, 1 if one is not or no node is running, and 2 for wrong usage",
+    )
+    parser.add_argument(
+        "directories",
+        metavar="DIR",
+        nargs="*",
+        help="a node's data_dir (default: ./data, the nodes of `make cluster`, and those without a data_dir)",
+    )
+    add_json_option(parser)
+    options = parser.parse_args(arguments)
+    paths = [os.path.join(data_dir, "run") for data_dir in options.directories] or _find_run_dirs(temp_dir)
+    statuses = [_read_status(path) for path in paths]
+    problem = "" if all(status.is_up for status in statuses) else "not all roles are ready"
     if not paths:
-        default = os.path.join(UP_DATA_DIR, "run")
-        paths = [default] if read_records(default) else []
-        paths += _find_temp_run_dirs(temp_dir)
-    if not paths:
-        print(f"no node is running in ./{UP_DATA_DIR} or without a data directory")
-        return 1
-    is_up = True
-    for path in paths:
-        records = read_records(path)
-        alive = frozenset(record.pid for record in records.values() if is_alive(record.pid))
-        status = describe_node(records, alive=alive, run_dir=path)
-        is_up = is_up and status.is_up
-        print(*status.lines, sep="\n")
-    return 0 if is_up else 1
+        problem = f"no node is running in ./{UP_DATA_DIR} or without a data directory"
+    if options.json:
+        print_json({"nodes": [status.summary for status in statuses]}, error=problem)
+    else:
+        print(*[line for status in statuses for line in status.lines] or [problem], sep="\n")
+    return int(bool(problem))
+
+
+def _read_status(path: str) -> Status:
+    records = read_records(path)
+    alive = frozenset(record.pid for record in records.values() if is_alive(record.pid))
+    return describe_node(records, alive=alive, run_dir=path)
+
+
+def _find_run_dirs(temp_dir: str) -> list[str]:
+    """A cluster is listed whole, with its stopped nodes, as long as one of them is running."""
+    default = os.path.join(UP_DATA_DIR, "run")
+    cluster = sorted(glob.glob(os.path.join(UP_DATA_DIR, "cluster", "*", "run")))
+    is_cluster_running = any(_read_status(path).summary["pid"] for path in cluster)
+    return [default] * bool(read_records(default)) + cluster * is_cluster_running + _find_temp_run_dirs(temp_dir)
 
 
 def _find_temp_run_dirs(temp_dir: str) -> list[str]:

@@ -70,6 +70,11 @@ Common:
     -v, --version                    Print the version
         --help_tls                   Print help on TLS
 
+Example:
+    natsfleet server -c nats.conf -js -m 8222
+
+The exit code is 0 after an orderly stop or a passed check, and not 0 after a failure.
+
 """
 
 _TLS_INTRO: Final = """

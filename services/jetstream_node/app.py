@@ -38,7 +38,7 @@ def run(plan: RolePlan) -> int:
     except DecryptionError as locked:
         log.error(f"JetStream is not available: {locked}")
         if channel is not None:
-            trio.run(run_standby, channel, plan.options)
+            trio.run(run_standby, channel, plan.options, str(locked))
         return 0
     except (OSError, ValueError, CorruptFileError, DirectoryLockedError) as error:
         text = f"Can't start JetStream: {error}"

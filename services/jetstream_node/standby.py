@@ -23,7 +23,7 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 
 
-async def run_standby(channel: ControlChannel, options: Options) -> None:
+async def run_standby(channel: ControlChannel, options: Options, problem: str) -> None:
     """Acknowledge control commands until the supervisor stops the role or exits."""
     with trio.CancelScope() as scope:
 
@@ -40,5 +40,5 @@ async def run_standby(channel: ControlChannel, options: Options) -> None:
                 case _:
                     assert_never(command)
 
-        channel.send(Ready())
+        channel.send(Ready(problem=problem))
         await run_control(channel, handle_command, options=options)

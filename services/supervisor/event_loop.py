@@ -89,7 +89,7 @@ class SupervisorLoop:
 
     def run(self, signals: SignalPipe) -> int:
         """Run until all roles have exited after a shutdown, and return the exit code."""
-        self._status_files.start(since=_now())
+        self._status_files.start(since=_now(), name=self._reloads.options.server_name)
         self._reap()  # children may have exited before SIGCHLD was handled
         while True:
             self._run_timers(time.monotonic_ns())
@@ -283,7 +283,9 @@ class SupervisorLoop:
         name = process.spec.name
         process.ready_since_ns = time.monotonic_ns()
         ports = self._node.get_ports(process.spec)
-        self._status_files.mark_ready(name, pid=process.pid, ports={**ports, **record.ports}, since=_now())
+        self._status_files.mark_ready(
+            name, pid=process.pid, ports={**ports, **record.ports}, since=_now(), problem=record.problem
+        )
         if process.incarnation > 0:
             self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
         if JETSTREAM in process.spec.needs:

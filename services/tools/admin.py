@@ -6,16 +6,17 @@ import argparse
 import asyncio
 import json
 import os
-from typing import Final
+from typing import Final, TypedDict
 
-import nats.errors
+import msgspec
 
-from services.shared.wire.untrusted_json import parse_json
+from services.shared.process.command_line import add_json_option, command_parser
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import CommandError, progress, run_command
-from services.tools.connection import add_credential_options, connect
+from services.tools.connection.client import Client, RequestError, connect
+from services.tools.connection.settings import add_connection_options, resolve_settings
 
-TIMEOUT_S: Final = 120.0
-LOOKUP_TIMEOUT_S: Final = 5.0
+ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {
     "check": "test the credentials",
     "drain": "move all Raft leaders off the node",
@@ -25,38 +26,68 @@ _ACTIONS: Final = {
 _WITHOUT_SYSTEM_USER: Final = ". Without such a user, restart the node with `fleet { auto_finalize: true }`"
 
 
+class AdminResult(TypedDict):
+    """The output of `--json`."""
+
+    server_id: str
+    result: str
+
+
+class _Server(msgspec.Struct, frozen=True):
+    id: str
+    jetstream: bool = False
+
+
+class _Error(msgspec.Struct, frozen=True):
+    description: str = ""
+
+
+class _Response(msgspec.Struct, frozen=True):
+    server: _Server
+    data: object = None
+    error: _Error | None = None
+
+
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = argparse.ArgumentParser(prog="natsfleet admin", description="Needs a user of the system account.")
+    parser = command_parser(
+        "natsfleet admin",
+        "Sends a maintenance request to one node. It needs a user of the system account.",
+        example="natsfleet admin drain n1 --server tls://n1.example.com --creds system.creds",
+    )
     parser.add_argument(
         "action", choices=_ACTIONS, help=". ".join(f"{name}: {text}" for name, text in _ACTIONS.items())
     )
     parser.add_argument("node", help="the server_name of the node")
-    parser.add_argument("--server", "-s", metavar="URL", default=os.environ.get("NATS_URL", "127.0.0.1:4222"))
-    add_credential_options(parser)
+    add_json_option(parser)
+    add_connection_options(parser)
     options = parser.parse_args(arguments)
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)))
+    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
 
 
-async def _run(options: argparse.Namespace) -> None:
-    async with connect(options.server, vars(options)) as client:
+async def _run(options: argparse.Namespace) -> AdminResult:
+    async with connect(resolve_settings(options, os.environ)) as client:
         try:
-            server_filter = json.dumps({"server_name": options.node, "exact_match": True}).encode()
-            reply = await client.request("$SYS.REQ.SERVER.PING", server_filter, LOOKUP_TIMEOUT_S)
-            server = parse_json(reply.data)["server"]
-            if options.action == "check":
-                return progress("the system account is reachable")
-            if not server["jetstream"]:
-                return progress("nothing to do without JetStream")
-            request = json.dumps({"action": options.action}).encode()
-            reply = await client.request(f"$SYS.REQ.SERVER.{server['id']}.MAINTENANCE", request, TIMEOUT_S)
-        except nats.errors.Error as error:
+            result = await _perform(client, action=options.action, node=options.node)
+        except (RequestError, InvalidJsonError) as error:
             hint = _WITHOUT_SYSTEM_USER if options.action == "finalize" else ""
             raise CommandError(
-                f"no response from {options.node} ({error}); check that it is running and that "
-                f"NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account{hint}"
+                f"no response from {options.node} through {client.servers} ({error}); check that it is running and "
+                f"that NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account{hint}"
             ) from None
-    response = parse_json(reply.data)
-    if "error" in response:
-        raise CommandError(response["error"]["description"])
-    progress(response["data"])
+    progress(result["result"])
+    return result
+
+
+async def _perform(client: Client, *, action: str, node: str) -> AdminResult:
+    server_filter = json.dumps({"server_name": node, "exact_match": True}).encode()
+    server = decode_json((await client.request("$SYS.REQ.SERVER.PING", server_filter)).payload, _Response).server
+    if action == "check":
+        return AdminResult(server_id=server.id, result=f"the system account is reachable; the server ID is {server.id}")
+    if not server.jetstream:
+        return AdminResult(server_id=server.id, result="nothing to do without JetStream")
+    request = json.dumps({"action": action}).encode()
+    reply = await client.request(f"$SYS.REQ.SERVER.{server.id}.MAINTENANCE", request, timeout_s=ACTION_TIMEOUT_S)
+    if (response := decode_json(reply.payload, _Response)).error is not None:
+        raise CommandError(response.error.description)
+    return AdminResult(server_id=server.id, result=str(response.data))

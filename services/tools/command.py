@@ -5,16 +5,22 @@ from __future__ import annotations
 import fcntl
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import Final
+
+from services.shared.process.command_line import print_json
 
 INTERRUPTED: Final = 130
 
 
 class CommandError(Exception):
-    """A fatal command error, with a message for the operator."""
+    """A fatal command error, with a message for the operator. `result` is what `--json` prints beside it."""
+
+    def __init__(self, text: str, *, result: Mapping[str, object] | None = None) -> None:
+        super().__init__(text)
+        self.result = result or {}
 
 
 def progress(text: str) -> None:
@@ -22,18 +28,28 @@ def progress(text: str) -> None:
     print(text, flush=True)
 
 
-def run_command(program: str, command: Callable[[], None]) -> int:
-    """Run a command and return its exit code. Failures are reported without a traceback."""
+def run_command(program: str, command: Callable[[], Mapping[str, object]], *, as_json: bool = False) -> int:
+    """Run a command and return its exit code. Failures are reported without a traceback.
+
+    With `as_json`, stdout carries only the command's result.
+    """
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    result: Mapping[str, object] = {}
+    code, problem = 0, ""
     try:
-        command()
-    except (CommandError, OSError) as error:
-        print(f"{program}: {error}", file=sys.stderr)
-        return 1
+        with redirect_stdout(sys.stderr if as_json else sys.stdout):
+            result = command()
+    except CommandError as error:
+        code, problem, result = 1, str(error), error.result
+    except OSError as error:
+        code, problem = 1, str(error)
     except KeyboardInterrupt:
-        print(f"{program}: interrupted; run the same command to resume", file=sys.stderr)
-        return INTERRUPTED
-    return 0
+        code, problem = INTERRUPTED, "interrupted; run the same command to resume"
+    if problem:
+        print(f"{program}: {problem}", file=sys.stderr)
+    if as_json:
+        print_json(result, error=problem)
+    return code
 
 
 @contextmanager

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-import argparse
+import os
+import ssl
 import urllib.error
 import urllib.request
 from http.client import HTTPException
+from pathlib import Path
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
-TIMEOUT_S: Final = 15.0
+from services.shared.files.text import decode_trimmed_lines
+from services.shared.process.command_line import add_json_option, command_parser, print_json
+
+TIMEOUT_S: Final = 12.0
 
 
 class Response(NamedTuple):
@@ -18,11 +24,17 @@ class Response(NamedTuple):
     text: str
 
 
-def probe(url: str) -> Response:
-    """Send a GET request, ignoring the proxy variables that Docker copies into containers."""
+def probe(url: str, *, ca: str | None = None) -> Response:
+    """Send a GET request, ignoring the proxy variables that Docker copies into containers.
+
+    HTTPS trusts the file `ca` as well as the system's roots.
+    """
     try:
+        handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]
+        if url.lower().startswith("https:"):
+            handlers.append(urllib.request.HTTPSHandler(context=_build_tls_context(ca)))
         try:
-            response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=TIMEOUT_S)
+            response = urllib.request.build_opener(*handlers).open(url, timeout=TIMEOUT_S)
         except urllib.error.HTTPError as error:
             response = error
         with response:
@@ -31,10 +43,46 @@ def probe(url: str) -> Response:
         return Response(0, f"{url}: {getattr(error, 'reason', error)}")
 
 
+def _build_tls_context(ca: str | None) -> ssl.SSLContext:
+    # `ssl.create_default_context` is strict from Python 3.13 on, and rejects a CA made with `openssl req -x509`.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.load_default_certs()
+    if path := ca or os.environ.get("NATS_CA"):
+        try:
+            context.load_verify_locations(cadata=decode_trimmed_lines(Path(path).read_bytes()))
+        except (OSError, ValueError, TypeError) as error:
+            raise ValueError(f"cannot use the CA {path}: {error}") from None
+    return context
+
+
+def _health_url(text: str) -> str:
+    """Add `/healthz` to a monitoring URL, whose index page is ok on any node."""
+    url = urlsplit(text if "://" in text else f"http://{text}")
+    return url._replace(path=f"{url.path.rstrip('/')}/healthz").geturl()
+
+
 def main(arguments: list[str]) -> int:
     """Print the response and return 0 if its status is 200, for use as a container health check."""
-    parser = argparse.ArgumentParser(prog="natsfleet health", description="Prints /healthz; exits with 0 if it is ok.")
-    parser.add_argument("url", nargs="?", default="http://127.0.0.1:8222/healthz")
-    response = probe(parser.parse_args(arguments).url)
-    print(response.text)
-    return int(response.status != 200)
+    parser = command_parser(
+        "natsfleet health",
+        "Prints a node's /healthz.",
+        example="natsfleet health http://n1.example.com:8222",
+        exit_codes="0 if the node is healthy, 1 if it is not or cannot be reached, and 2 for wrong usage",
+    )
+    parser.add_argument(
+        "url", nargs="?", default="http://127.0.0.1:8222/healthz", help="the monitoring URL, or one of its pages"
+    )
+    parser.add_argument("--ca", metavar="FILE", help="CA certificate for HTTPS ($NATS_CA)")
+    add_json_option(parser)
+    options = parser.parse_args(arguments)
+    response = probe(options.url if "://" in options.url else f"http://{options.url}", ca=options.ca)
+    # The index page may be below an http_base_path, so only its content tells it from the other pages.
+    if response.status == 200 and response.text.lstrip().startswith("<"):
+        response = probe(_health_url(options.url), ca=options.ca)
+    is_healthy = response.status == 200
+    if options.json:
+        print_json({"status": response.status}, error="" if is_healthy else response.text or "no explanation")
+    else:
+        print(response.text)
+    return int(not is_healthy)

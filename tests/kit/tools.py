@@ -50,6 +50,8 @@ class Tool:
         self._command = [find_tool(name), *base_args]
         self.home = home
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"], "TERM": "dumb", "NO_COLOR": "1"}
+        # The `nats` CLI takes its home directory from the user database, and not from HOME.
+        self._environment["XDG_CONFIG_HOME"] = str(home / ".config")
 
     async def run(
         self, *args: str, stdin: bytes = b"", fails: bool = False, within_s: float = TOOL_TIMEOUT_S

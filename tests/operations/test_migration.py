@@ -1,6 +1,7 @@
 """`natsfleet migrate` from running nats-servers."""
 
 import itertools
+import json
 import os
 import signal
 from collections import Counter
@@ -12,12 +13,14 @@ import trio
 from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.durability.operated import OperatedCluster, try_request
 from tests.faults.lengths import is_long_run
+from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.servers import find_natsfleet
-from tests.kit.tools import Tool
+from tests.kit.tools import Tool, find_tool
 from tests.operations.samples import (
     HOUR_NS,
     RELEASES,
@@ -195,3 +198,145 @@ async def test_interest_stream_keeps_a_message_that_reached_max_deliver(pair):
     await old.wait_for_messages("I", 1)
     await migrate.run("--ack-wait=0")
     assert await contents(new, ["I"]) == await contents(old, ["I"])
+
+
+@pytest.mark.parametrize("ending", ["resume", "abort"])
+async def test_killed_cutover_needs_no_state_file(pair, ending):
+    old, new, migrate = pair
+    await old.create_consumer("S", "resting", pause_until="2100-01-01T00:00:00Z")
+    await fetch(old, "S", "worker", 1)
+
+    async def paused_until(js, consumer):
+        return (await js.api(f"CONSUMER.INFO.S.{consumer}"))["config"].get("pause_until")
+
+    async def both_are_frozen():
+        return {await paused_until(old, consumer) for consumer in ("worker", "resting")} == {PAUSED_UNTIL}
+
+    async with migrate.running("--ack-wait=60"):
+        await eventually(both_are_frozen, within_s=30)
+    (migrate.home / "natsfleet-migrate.json").unlink()
+    await migrate.run("--ack-wait=0", *["--abort"] * (ending == "abort"))
+    serving = new if ending == "resume" else old
+    assert [await paused_until(serving, name) for name in ("worker", "resting")] == [None, "2100-01-01T00:00:00Z"]
+    assert (await serving.publish("s"))["seq"] == 2
+    assert MARKER_KEY not in (await serving.api("STREAM.INFO.S"))["config"]["metadata"]
+
+
+async def test_finished_migration_is_neither_repeated_elsewhere_nor_aborted(pair, fleet):
+    _, _, migrate = pair
+    await migrate.run()
+    fleet.start("other", fleet.jetstream("other"))
+    assert "was moved to" in (await migrate.run("--state=a.json", "--to", url(fleet["other"]), fails=True)).text
+    assert "too late" in (await migrate.run("--state=b.json", "--abort", fails=True)).text
+    same = await migrate.run("--state=c.json", "--from", url(fleet["n1"], "app"), fails=True)
+    assert "the same account" in same.text
+
+
+@pytest.mark.parametrize(("release", "storage"), [("2.15", "file"), ("2.12", "file"), ("2.10", "memory")])
+async def test_subject_that_is_not_utf8_keeps_its_bytes(originals, fleet, tmp_path, release, storage):
+    source, target = start_release(originals, release), OperatedCluster(fleet, 1).start()
+    async with jetstream_client(source) as old, target.client() as new:
+        await old.create_stream("S", subjects=["s.>"], storage=storage)
+        await old.client.send(b"PUB s.caf\xe9 1\r\nx\r\n")
+        await old.wait_for_messages("S", 1)
+        await migration(source, fleet["n1"], tmp_path).run()
+        await new.create_consumer("S", "reader")
+        await new.pull("S", "reader", 1)
+        assert (await new.client.next_item()).startswith(b"MSG s.caf\xe9 ")
+
+
+async def test_schedules_and_consumer_limits_migrate(pair):
+    old, new, migrate = pair
+    await old.create_stream("T", subjects=["t.>"], allow_msg_schedules=True)
+    await old.publish("t.plan", b"x", "Nats-Schedule: @every 1s", "Nats-Schedule-Target: t.due")
+    limits = {"consumer_limits": {"inactive_threshold": 10**9}, "max_consumers": 1}
+    await old.api("STREAM.UPDATE.S", name="S", subjects=["s"], **limits)
+    await migrate.run()
+    for js in (old, new):
+        last_seq = (await js.state("T"))["last_seq"]
+
+        async def has_fired(js=js, last_seq=last_seq):
+            return (await js.state("T"))["last_seq"] > last_seq
+
+        await eventually(has_fired)
+    await migrate.run()
+    assert "inactive_threshold" not in (await new.api("CONSUMER.INFO.S.worker"))["config"]
+    assert limits.items() <= (await new.api("STREAM.INFO.S"))["config"].items()
+
+
+async def test_mqtt_sessions_stay_behind(pair):
+    old, new, migrate = pair
+    for name in ("sess", "msgs", "rmsgs"):
+        await old.create_stream(f"$MQTT_{name}", subjects=[f"$MQTT.{name}.>"])
+    assert "stay behind: $MQTT_msgs, $MQTT_sess" in (await migrate.run()).text
+    assert (await new.api("STREAM.NAMES"))["streams"] == ["$MQTT_rmsgs", "S"]
+
+
+@pytest.mark.parametrize("release", ["2.10", "2.15"])
+async def test_large_messages_move_through_a_leafnode(originals, fleet, tmp_path, release):
+    listen = originals.addresses("hub")["hub"]
+    originals.start("hub", f'leafnodes {{ listen: "{listen}" }}')
+    config = originals.jetstream("site", "domain: site") + f'leafnodes {{ remotes: [{{ url: "nats://{listen}" }}] }}'
+    originals.start("site", config, **{"executable": find_tool("nats-server-2.10")} if release == "2.10" else {})
+    target = OperatedCluster(fleet, 1).start()
+    async with jetstream_client(originals["site"]) as old, jetstream_client(originals["hub"]) as hub:
+        for name, retention in (("S", "limits"), ("JOBS", "workqueue")):
+            await old.create_stream(name, retention=retention)
+            await old.create_consumer(name, "worker")
+            await old.publish(f"{name}.a", os.urandom(900_000))
+        await eventually(lambda: hub.is_available(domain="site"), within_s=30)
+        await migration(originals["hub"], fleet["n1"], tmp_path).run("--from-domain=site")
+        async with target.client() as new:
+            assert await contents(new, ["S", "JOBS"]) == await contents(old, ["S", "JOBS"])
+    assert "Leafnode connection closed" not in originals["hub"].log_text()
+
+
+async def test_all_accounts_move_in_one_run(originals, fleet, tmp_path):
+    users = "".join(f"{name} {{ jetstream: enabled, users: [{{user: {name}, password: {name}}}] }}\n" for name in "abc")
+    for servers in (originals, fleet):
+        servers.start("n1", f"accounts {{ {users} }}\n{servers.jetstream('n1')}")
+    for name in "ab":
+        async with jetstream_client(originals["n1"], name) as old:
+            await old.create_stream("S")
+            await old.publish("S.a", name.encode())
+    logins = {name: {side: {"user": name, "password": name} for side in ("from", "to")} for name in "abc"}
+    flags = ["migrate", "--from", url(originals["n1"]), "--to", url(fleet["n1"]), "--accounts=accounts.json", "--json"]
+    migrate = Tool(find_natsfleet(), home=tmp_path, base_args=flags)
+    (tmp_path / "accounts.json").write_text(json.dumps(logins | {"b": logins["b"] | {"from": logins["a"]["from"]}}))
+    assert "the same account on the source" in (await migrate.run(fails=True)).text
+    (tmp_path / "accounts.json").write_text(json.dumps(logins), encoding="utf-8-sig")
+    result = json.loads((await migrate.run()).out)
+    assert {name: len(streams) for name, streams in result["accounts"].items()} == {"a": 1, "b": 1, "c": 0}
+    for name in "ab":
+        async with jetstream_client(fleet["n1"], name) as new:
+            assert await read_payloads(new, "S") == [name.encode()]
+
+
+async def test_way_back_keeps_what_was_written_since(originals, fleet, tmp_path):
+    source, target = start_release(originals, "2.15"), OperatedCluster(fleet, 1).start()
+    migrate = migration(source, fleet["n1"], tmp_path)
+    async with jetstream_client(source) as old, target.client() as new:
+        await fill_samples(old)
+        await migrate.run("--copy-only")
+        assert "is not finished" in (await migrate.run("--back", fails=True)).text
+        await migrate.run("--ack-wait=0")
+        await new.publish("$KV.settings.1", b"newer")
+        await new.create_stream("LATER")
+        await new.publish("LATER.a")
+        expected = await contents(new, (*STREAMS, "LATER"), recount=True)
+        async with migrate.running("--back", "--ack-wait=0") as killed:
+            await eventually(lambda: "Verifying" in killed.text(), within_s=60)
+        await migrate.run("--back", "--ack-wait=0")
+        assert await contents(old, expected, recount=True) == expected
+        assert b"503" in (await new.request("orders.1")).header
+        assert sequences(await fetch(old, "ORDERS", "worker", 3)) == [6, 8, 9]
+        assert [(await old.publish(subject))["seq"] for subject in ("orders.1", "unused", "LATER.a")] == [11, 1, 2]
+        for stream in ("ALL", "COPY"):
+            await old.wait_for_messages(stream, 11)
+
+
+async def test_way_back_replaces_no_stream_of_another_origin(pair):
+    old, new, migrate = pair
+    await new.create_stream("S", subjects=["s"])
+    assert "is not the migrated copy" in (await migrate.run("--back", fails=True)).text
+    assert [(await js.publish("s"))["seq"] for js in (old, new)] == [2, 1]

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -72,6 +73,8 @@ def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     assert "--allow-r2-pause" in roll(cluster, *upgrade, "--allow-memory-loss", fails=True)
     plan = roll(cluster, *upgrade, "--allow-memory-loss", "--allow-r2-pause", "--dry-run")
     assert "3 node(s) would be replaced" in plan and "'$G > CACHE' pauses" in plan
+    wrong_url = (ROLLING_UPGRADE, "processes", "--node=n1.pid=http://127.0.0.1:8224", *upgrade)
+    assert "is the URL of server 'n3', which is not n1.pid" in run(*wrong_url, cwd=cluster, fails=True)
     assert "no earlier build" in roll(cluster, "--rollback", fails=True)
     assert "not an executable" in roll(cluster, "--to", "missing", fails=True)
 
@@ -86,6 +89,10 @@ def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
     broken = derived_build(cluster / "broken", starts=False)
     output = roll(cluster, "--to", broken / "bin/natsfleet", "--timeout=60", fails=True)
     assert "n1.pid did not start" in output and versions() == [None, OLD, OLD]
+    state = (cluster / "rolling-upgrade.json").read_text()
+    assert "NODE_NAME" not in state, "no environment is stored"
+    keeper = Path(f"/proc/{json.loads(state)['launches']['n1.pid']['keeper']['pid']}/environ")
+    assert b"NODE_NAME=n1" in keeper.read_bytes()
     nats("publish", "--jetstream", "ORDERS", "meanwhile", server="127.0.0.1:4223")
     assert "replaced 1 node(s)" in roll(cluster, "--rollback")
     assert (versions(), message_count("ORDERS")) == ([OLD] * 3, 2)
@@ -109,6 +116,7 @@ def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     processes.current_build(node)
     processes.stop(node)
     processes.start(node, str(installed_build() / "bin/natsfleet"))
+    processes.release(node)
     eventually_blocking(lambda: processes.exit_report(node))
     assert f"finalized at format version {NEW_FORMAT}" in (cluster / "n1.log").read_text()
 
@@ -140,6 +148,7 @@ def test_systemd_units_are_replaced_through_their_links(cluster, build):
             "stop": lambda: processes.stop(node),
             "start": lambda: processes.start(node, program),
             "show --value --property=ExecStart": lambda: f"{{ path={program} }}",
+            "show --value --property=MainPID": lambda: (cluster / f"{args[-1]}.pid").read_text().strip(),
             "show --value --property=ActiveState": lambda: "active",
         }[" ".join(args[:-1])]()
 
@@ -150,5 +159,11 @@ def test_systemd_units_are_replaced_through_their_links(cluster, build):
     with fake_program(cluster / "bin/systemctl", systemctl) as path:
         upgrade = (ROLLING_UPGRADE, "systemd", *nodes, f"--link={cluster}/{{unit}} link", "--to", build)
         assert "user of the system account" in run(*upgrade, cwd=cluster, PATH=path, fails=True)
+        swapped = [
+            word.replace("8223", "x").replace("8224", "8223").replace(":x", ":8224") for word in map(str, upgrade)
+        ]
+        assert "is the URL of server 'n3', which is not n2" in run(*swapped, cwd=cluster, PATH=path, fails=True)
         run(*upgrade, cwd=cluster, PATH=path, NATS_NKEY=str(cluster / "secrets/system.nk"))
+    for node in units.values():
+        processes.release(node)
     assert versions() == [NEW] * 3

@@ -34,8 +34,8 @@ class Entry(Struct, frozen=True, kw_only=True):
 
 
 def encode_entry(name: str, payload: bytes, *, seq: int = 0, time_ns: int = 0, headers: bytes = b"") -> bytes:
-    """Encode an entry. For a message, `name` is the subject."""
-    name_bytes = name.encode()
+    """Encode an entry. For a message, `name` is the subject, with surrogate escapes for bytes that are not UTF-8."""
+    name_bytes = name.encode(errors="surrogateescape")
     numbers = (len(name_bytes), time_ns << 1 ^ time_ns >> 63, seq, len(headers), len(payload))
     return b"".join(map(_encode_varint, numbers)) + name_bytes + headers + payload
 

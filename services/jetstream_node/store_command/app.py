@@ -6,10 +6,10 @@ import argparse
 import json
 import os
 import sys
-import time
 from collections.abc import Iterator
+from contextlib import ExitStack, redirect_stdout, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 from urllib.parse import quote
 
 from services.jetstream_node.backup.archive import END
@@ -17,21 +17,43 @@ from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
+from services.shared.config.errors import ConfigError
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.config.syntax.parser import parse
 from services.shared.engine.layers import S2Session
 from services.shared.files.directory_lock import DirectoryLockedError
+from services.shared.process.command_line import ProgressBar, add_json_option, command_parser, format_epilog, print_json
 
 KEY_VARIABLE: Final = "JS_KEY"
-PROGRESS_S: Final = 1.0
 EXIT_DAMAGED: Final = 1
 EXIT_FAILED: Final = 2
 
 
+class StreamSummary(TypedDict):
+    """One replica in the output of `--json`."""
+
+    account: str
+    stream: str
+    messages: int
+    bytes: int
+    first_seq: int
+    last_seq: int
+
+
+class Report(TypedDict):
+    """The output of `--json`."""
+
+    streams: list[StreamSummary]
+    damage: list[str]
+
+
 def _build_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="natsfleet store",
-        description="Reads the JetStream store of a stopped node without changing it.",
-        epilog=f"An encrypted store needs its key in ${KEY_VARIABLE}. Exit code 1: damage was found; 2: the command failed.",
+    exit_codes = "0 for an intact store, 1 if damage was found, and 2 if the command failed"
+    parser = command_parser(
+        "natsfleet store",
+        f"Reads the JetStream store of a stopped node without changing it. An encrypted one needs ${KEY_VARIABLE}.",
+        example="natsfleet store verify /var/lib/natsfleet",
+        exit_codes=exit_codes,
     )
     commands = parser.add_subparsers(dest="command", required=True)
     for name, text in (
@@ -39,7 +61,12 @@ def _build_parser() -> argparse.ArgumentParser:
         ("verify", "read every message and check its checksums"),
         ("export", "write TARGET/ACCOUNT/STREAM for `nats stream restore`"),
     ):
-        command = commands.add_parser(name, help=text, description=text)
+        example = f"natsfleet store {name} /var/lib/natsfleet" + " backups" * (name == "export")
+        epilog = format_epilog(example=example, exit_codes=exit_codes)
+        command = commands.add_parser(
+            name, help=text, description=text, epilog=epilog, formatter_class=parser.formatter_class
+        )
+        add_json_option(command)
         command.add_argument("store_dir", metavar="DIR", help="the node's store_dir")
         command.add_argument("--stream", help="read only streams with this name")
         command.add_argument(
@@ -53,19 +80,35 @@ def _build_parser() -> argparse.ArgumentParser:
 def run_store(argv: list[str]) -> int:
     """Run the subcommand and return the exit code."""
     arguments = _build_parser().parse_args(argv)
+    report, code = Report(streams=[], damage=[]), EXIT_FAILED
     try:
-        with open_store(
-            arguments.store_dir, JetStreamOptions(encryption_key=os.environ.get(KEY_VARIABLE, ""))
-        ) as store:
-            return _process_replicas(store, arguments)
+        with ExitStack() as stack, redirect_stdout(sys.stderr if arguments.json else sys.stdout):
+            _process_replicas(_open(stack, arguments.store_dir), arguments, report)
+        code, problem = (EXIT_DAMAGED, "the store is damaged") if report["damage"] else (0, "")
     except DecryptionError:
-        print(f"natsfleet store: the store is encrypted; put its key into ${KEY_VARIABLE}", file=sys.stderr)
+        problem = f"the store is encrypted; put its key into ${KEY_VARIABLE}"
     except (OSError, ValueError, DirectoryLockedError) as error:
-        print(f"natsfleet store: {error}", file=sys.stderr)
-    return EXIT_FAILED
+        problem = str(error)
+    if code == EXIT_FAILED:
+        print(f"natsfleet store: {problem}", file=sys.stderr)
+    if arguments.json:
+        print_json(report, error=problem)
+    return code
 
 
-def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
+def _open(stack: ExitStack, directory: str) -> StoreReader:
+    """Take the key as it is, or else as a server reads `key: $JS_KEY`, which removes quotes and escapes."""
+    try:
+        options = JetStreamOptions(encryption_key=os.environ.get(KEY_VARIABLE, ""))
+        return stack.enter_context(open_store(directory, options))
+    except DecryptionError:
+        with suppress(ConfigError):
+            key = parse(f"key: ${KEY_VARIABLE}", file="", environ=os.environ, read_file=lambda _: b"")["key"].data
+            return stack.enter_context(open_store(directory, JetStreamOptions(encryption_key=str(key))))
+        raise
+
+
+def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report: Report) -> None:
     replicas = [
         replica
         for replica in store.replicas()
@@ -73,7 +116,8 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
     ]
     if arguments.stream and not replicas:
         raise ValueError(f"the store has no stream {arguments.stream!r}")
-    problems = _report("store", store.take_findings())
+    problems = report["damage"]
+    problems += _report("store", store.take_findings())
     for number, replica in enumerate(replicas, 1):
         try:
             store.open(replica)
@@ -88,6 +132,16 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
             f"{state['bytes']} bytes, {state['consumer_count']} consumers, in {replica.path}",
             flush=True,
         )
+        report["streams"].append(
+            StreamSummary(
+                account=replica.account,
+                stream=info.config.name,
+                messages=state["messages"],
+                bytes=state["bytes"],
+                first_seq=state["first_seq"],
+                last_seq=state["last_seq"],
+            )
+        )
         if lost := state.get("lost"):
             print(f"  {len(lost['msgs'])} message(s) were declared lost, from sequence {lost['msgs'][0]}")
         if arguments.command == "export":
@@ -95,28 +149,27 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
         elif arguments.command == "verify":
             print(f"  read {sum(map(len, _read(store)))} bytes")
         problems += _report(label, store.take_findings())
-    print(f"{len(replicas)} stream(s), {problems} problem(s)")
-    return EXIT_DAMAGED if problems else 0
+    print(f"{len(replicas)} stream(s), {len(problems)} problem(s)")
 
 
 def _printable(text: str) -> str:
     return text if text.isprintable() else ascii(text)
 
 
-def _report(label: str, findings: list[str]) -> int:
+def _report(label: str, findings: list[str]) -> list[str]:
     for finding in findings:
         print(f"DAMAGED {label}: {finding}")
-    return len(findings)
+    return [f"{label}: {finding}" for finding in findings]
 
 
 def _read(store: StoreReader) -> Iterator[bytes]:
     """Yield the messages of the open replica, printing progress to stderr."""
-    last, due = store.info().state["last_seq"], time.monotonic() + PROGRESS_S
-    for chunk in store.read_chunks():
-        if time.monotonic() > due:
-            due = time.monotonic() + PROGRESS_S
-            print(f"  at sequence {chunk.next_seq or last} of {last}", file=sys.stderr)
-        yield chunk.data
+    info = store.info()
+    first, last = info.state["first_seq"], info.state["last_seq"]
+    with ProgressBar(_printable(info.config.name), total=last - first) as bar:
+        for chunk in store.read_chunks():
+            bar.update((chunk.next_seq or last) - first)
+            yield chunk.data
 
 
 def _file_name(name: str) -> str:

@@ -85,9 +85,13 @@ class StreamsReady(Struct, frozen=True, kw_only=True):
 
 
 class Ready(Struct, frozen=True, kw_only=True):
-    """Role to supervisor: startup is complete. `ports` lists ports that the role opened itself."""
+    """Role to supervisor: startup is complete. `ports` lists ports that the role opened itself.
+
+    `problem` says why the role is running without doing its work, if that is so.
+    """
 
     ports: Mapping[str, int] = field(default_factory=dict)
+    problem: str = ""
 
 
 class LogLine(Struct, frozen=True, kw_only=True):

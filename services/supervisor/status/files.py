@@ -27,17 +27,19 @@ class StatusFiles:
         self._run_dir = run_dir
         self._ports_path = ""
 
-    def start(self, *, since: str) -> None:
+    def start(self, *, since: str, name: str) -> None:
         """Write the supervisor's record, which lists the expected roles. `since` is an RFC 3339 timestamp."""
         ports = {name: listener.port for name, listener in self._node.listeners.items()}
         roles = tuple(role.name for role in self._node.plan.roles)
         # Separately started roles may share the directory.
-        name = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
-        self._write_record(name, pid=self._node.pid, ports=ports, since=since, roles=roles)
+        role = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
+        self._write_record(
+            ReadinessRecord(role=role, pid=self._node.pid, ports=ports, since=since, roles=roles, name=name)
+        )
 
-    def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str) -> None:
+    def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str, problem: str) -> None:
         """Write the role's readiness record."""
-        self._write_record(role, pid=pid, ports=ports, since=since)
+        self._write_record(ReadinessRecord(role=role, pid=pid, ports=ports, since=since, problem=problem))
 
     def mark_down(self, role: str) -> None:
         """Remove the role's readiness record."""
@@ -108,15 +110,13 @@ class StatusFiles:
             )
         return entries
 
-    def _write_record(
-        self, role: str, *, pid: int, ports: Mapping[str, int], since: str, roles: tuple[str, ...] = ()
-    ) -> None:
+    def _write_record(self, record: ReadinessRecord) -> None:
         if self._run_dir is None:
             return
         try:
-            self._run_dir.write(ReadinessRecord(role=role, pid=pid, ports=ports, since=since, roles=roles))
+            self._run_dir.write(record)
         except OSError as error:
-            self._log.write("ERR", f"Error writing the readiness record of role {role}: {error}")
+            self._log.write("ERR", f"Error writing the readiness record of role {record.role}: {error}")
 
 
 _PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "mqtt", "account_server")

@@ -10,6 +10,7 @@ a pid proves neither that a node is dead nor that a name is unused.
 
 from __future__ import annotations
 
+import fcntl
 import itertools
 import json
 import os
@@ -27,7 +28,8 @@ _RECORD_BYTES_MAX: Final = 65_536
 class ReadinessRecord(Struct, frozen=True, kw_only=True):
     """The record of a ready role.
 
-    `since` is RFC 3339 in UTC. Only the supervisor's record sets `roles`, to the expected roles.
+    `since` is RFC 3339 in UTC. Only the supervisor's record sets `roles`, to the expected roles, and the server's
+    `name`. A role with a `problem` is running, but cannot do its work.
     """
 
     role: str
@@ -35,6 +37,8 @@ class ReadinessRecord(Struct, frozen=True, kw_only=True):
     ports: Mapping[str, int]
     since: str
     roles: tuple[str, ...] = ()
+    name: str = ""
+    problem: str = ""
 
 
 def create_temp_run_dir(temp_dir: str, *, pid: int) -> tuple[str, int]:
@@ -79,8 +83,6 @@ def _try_lock(path: str) -> int | None:
 
     Raises OSError.
     """
-    import fcntl  # lazy: only needed without a data directory
-
     lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -93,18 +95,24 @@ def _try_lock(path: str) -> int | None:
 
 
 class RunDir:
-    """The directory of a node's readiness records. `lock` is set if it is temporary. I/O failures raise OSError."""
+    """The directory of a node's readiness records. `lock` is set if it is temporary. I/O failures raise OSError.
+
+    Each record is locked by the supervisor that wrote it. Another server that is started on the same directory, and
+    will be refused, thus cannot replace or remove it.
+    """
 
     __slots__ = ("_lock", "_written", "path")
 
     def __init__(self, path: str, lock: int | None = None) -> None:
         self.path = path
         self._lock = lock
-        self._written: set[str] = set()
+        self._written: dict[str, int] = {}
+        """The locked descriptor of each record, by role."""
         os.makedirs(path, mode=0o755, exist_ok=True)
         for stale in read_records(path).values():
             if not is_alive(stale.pid):
-                self.remove(stale.role)
+                with suppress(FileNotFoundError):
+                    os.unlink(self._path(stale.role))
 
     def write(self, record: ReadinessRecord) -> None:
         """Write a record atomically."""
@@ -116,22 +124,43 @@ class RunDir:
         }
         if record.roles:
             fields["roles"] = list(record.roles)
+        fields |= {key: text for key, text in (("name", record.name), ("problem", record.problem)) if text}
         path = self._path(record.role)
+        if self._belongs_to_another(record.role):
+            raise OSError(f"{path} belongs to another running server")
         with open(f"{path}.new", "w", encoding="utf-8") as file:
             file.write(json.dumps(fields) + "\n")
-        os.replace(f"{path}.new", path)
-        self._written.add(record.role)
+            file.flush()
+            with suppress(OSError):  # a file system without locks only loses this protection
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            os.replace(f"{path}.new", path)
+            self._unlock(record.role)
+            self._written[record.role] = os.dup(file.fileno())
 
     def remove(self, role: str) -> None:
-        """Remove a role's record if it exists."""
+        """Remove a role's record if it exists, unless it is that of another running server."""
+        if not self._belongs_to_another(role):
+            with suppress(FileNotFoundError):
+                os.unlink(self._path(role))
+            self._unlock(role)
+
+    def _unlock(self, role: str) -> None:
+        if (descriptor := self._written.pop(role, None)) is not None:
+            os.close(descriptor)
+
+    def _belongs_to_another(self, role: str) -> bool:
+        if role in self._written:
+            return False
         try:
-            os.unlink(self._path(role))
-        except FileNotFoundError:
-            return
+            with open(self._path(role), "rb") as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
 
     def close(self) -> None:
         """Remove the records that this node wrote, and the directory if it is temporary."""
-        for role in self._written:
+        for role in list(self._written):
             self.remove(role)
         if self._lock is not None:
             with suppress(OSError):
@@ -203,6 +232,8 @@ def _read_record(path: str) -> ReadinessRecord | None:
             ports={str(name): int(port) for name, port in fields["ports"].items()},
             since=str(fields["since"]),
             roles=tuple(str(role) for role in fields.get("roles", ())),
+            name=str(fields.get("name", "")),
+            problem=str(fields.get("problem", "")),
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind, public_key
+from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import CommandError, progress, run_command
 from services.tools.init.certificates import issue_hub_certificate
 from services.tools.init.directory import SecretsDirectory
@@ -18,9 +19,10 @@ from services.tools.init.operator import create_operator
 
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="natsfleet init",
-        description="Generates DIR/secrets and DIR/edge-secrets. A later run keeps all keys and passwords.",
+    parser = command_parser(
+        "natsfleet init",
+        "Generates DIR/secrets and DIR/edge-secrets. A later run keeps all keys and passwords.",
+        example="natsfleet init /etc/natsfleet --routes a:6222,b:6222,c:6222 --leafnodes a:7422,b:7422,c:7422",
     )
     parser.add_argument("directory", metavar="DIR", type=Path)
     parser.add_argument("--routes", required=True, type=_parse_addresses, help="HOST:PORT,... of the cluster listeners")
@@ -29,15 +31,17 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--host", action="append", default=[], help="additional host name for the hub's certificate")
     parser.add_argument("--operator", action="store_true", help="also create an operator, accounts and users")
+    add_json_option(parser)
     options = parser.parse_args(arguments)
 
-    def run() -> None:
+    def run() -> dict[str, str]:
         try:
             _generate(options)
         except (ValueError, NkeyError) as error:
             raise CommandError(f"cannot generate the secrets in {options.directory}: {error}") from None
+        return {name.replace("-", "_"): str(options.directory / name) for name in ("secrets", "edge-secrets")}
 
-    return run_command(parser.prog, run)
+    return run_command(parser.prog, run, as_json=options.json)
 
 
 def _parse_addresses(text: str) -> list[str]:

@@ -4,29 +4,44 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
+from contextlib import AsyncExitStack
 from pathlib import Path
+from urllib.parse import quote
+
+import msgspec
 
 from services.jetstream_node.schema.config import is_valid_name
-from services.tools.command import lock_state_file, progress, run_command
-from services.tools.connection import add_credential_options, connect, without_credentials
-from services.tools.migrate.api import JetStream
+from services.shared.files.text import decode_text
+from services.shared.process.command_line import add_json_option, command_parser
+from services.shared.wire.untrusted_json import decode_json
+from services.tools.command import CommandError, lock_state_file, progress, run_command
+from services.tools.connection.client import connect
+from services.tools.connection.jetstream import JetStream
+from services.tools.connection.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
+from services.tools.migrate import run
 from services.tools.migrate.journal import load_journal
-from services.tools.migrate.migration import Migration, Settings
+from services.tools.migrate.migration import Migration
+from services.tools.migrate.selection import Settings
+from services.tools.migrate.way_back import WayBack
+
+
+class _Logins(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"source": "from", "target": "to"}):
+    """One entry of the `--accounts` file. It adds to the flags of each side."""
+
+    source: ConnectionSettings = ConnectionSettings()
+    target: ConnectionSettings = ConnectionSettings()
 
 
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="natsfleet migrate",
-        description="Moves an account's streams, buckets and consumers to natsfleet. "
+    parser = command_parser(
+        "natsfleet migrate",
+        "Moves streams, buckets and consumers to natsfleet. "
         "At the cut-over the source's streams stop accepting and delivering messages; no data is deleted there.",
+        example="natsfleet migrate --from nats://old:4222 --to nats://new:4222 --copy-only",
     )
-    for flag, side in (("from", "source"), ("to", "target")):
-        parser.add_argument(
-            f"--{flag}", dest=side, metavar="URL", required=True, help="nats://[USER:PASSWORD@]HOST:PORT"
-        )
-        parser.add_argument(f"--{flag}-domain", metavar="NAME", type=_parse_name, help="JetStream domain")
-        add_credential_options(parser, f"{flag}-")
+    parser.add_argument("--accounts", metavar="FILE", type=Path, help="JSON with both logins of each account to move")
     parser.add_argument(
         "--stream", action="append", default=[], type=_parse_name, help="migrate only this stream; may be repeated"
     )
@@ -45,8 +60,19 @@ def main(arguments: list[str]) -> int:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--copy-only", action="store_true", help="stop before the cut-over; the source is not changed")
     mode.add_argument("--abort", action="store_true", help="resume the source and delete the unfinished copies")
+    parser.add_argument("--back", action="store_true", help="after a cut-over, return the streams to the old server")
+    add_json_option(parser)
+    for side in ("from", "to"):
+        add_connection_options(parser, side)
     options = parser.parse_args(arguments)
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)))
+    if options.back and options.copy_only:
+        parser.error("--back cannot be combined with --copy-only")
+    if options.accounts and options.stream:
+        parser.error("--stream cannot be combined with --accounts")
+    for side in () if options.accounts else ("from", "to"):
+        if not (flags := read_flags(options, side)).url and not flags.context:
+            parser.error(f"--{side} or --{side}-context is required")
+    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
 
 
 def _parse_name(text: str) -> str:
@@ -55,21 +81,49 @@ def _parse_name(text: str) -> str:
     return text
 
 
-async def _run(options: argparse.Namespace) -> None:
-    settings = Settings(options.state, options.stream, options.replicas, options.drop_placement, options.ack_wait)
-    async with (
-        connect(options.source, vars(options), "from-") as old,
-        connect(options.target, vars(options), "to-") as new,
-    ):
-        source = JetStream(old, side="source", domain=options.from_domain)
-        target = JetStream(new, side="target", domain=options.to_domain)
-        await source.check_enabled()
-        await target.check_import_api()
-        if old.max_payload > new.max_payload:
-            progress(f"warning: max_payload is {old.max_payload} on the source but {new.max_payload} on the target")
-        with lock_state_file(options.state):
-            journal = load_journal(
-                options.state, source=without_credentials(options.source), target=without_credentials(options.target)
-            )
-            migration = Migration(source, target, journal, settings)
-            await (migration.abort() if options.abort else migration.run(copy_only=options.copy_only))
+def _read_accounts(path: Path | None) -> dict[str, _Logins]:
+    if path is None:
+        return {"": _Logins()}
+    try:
+        accounts = decode_json(decode_text(path.read_bytes()).encode(), dict[str, _Logins])
+    except ValueError as error:
+        raise CommandError(f"{path} is not a list of accounts: {error}") from None
+    if not accounts or "" in accounts:
+        raise CommandError(f"{path} must name at least one account, and each needs a name")
+    return accounts
+
+
+async def _open(stack: AsyncExitStack, given: ConnectionSettings, *, side: str) -> JetStream:
+    if not (settings := apply_context(given, os.environ)).url:
+        raise CommandError(f"the {side} has no URL")
+    js = JetStream(await stack.enter_async_context(connect(settings)), side=side)
+    await js.check_enabled()
+    return js
+
+
+async def _run(options: argparse.Namespace) -> run.Outcome:
+    migrations, ways = dict[str, Migration](), dict[str, WayBack]()
+    old_side, new_side = ("target", "source") if options.back else ("source", "target")
+    async with AsyncExitStack() as stack:
+        stack.enter_context(lock_state_file(options.state))
+        for account, logins in _read_accounts(options.accounts).items():
+            try:
+                old = await _open(stack, read_flags(options, "from").override(logins.source), side=old_side)
+                new = await _open(stack, read_flags(options, "to").override(logins.target), side=new_side)
+                await new.check_import_api()
+            except CommandError as error:
+                raise CommandError(f"account {account}: {error}" if account else str(error)) from None
+            if (old_max := old.client.info.max_payload) > (new_max := new.client.info.max_payload):
+                progress(f"warning: max_payload is {old_max} on the {old_side} but {new_max} on the {new_side}")
+            state = Path(f"{options.state}.{quote(account, safe='')}.json") if account else options.state
+            settings = Settings(state, options.stream, options.replicas, options.drop_placement)
+            if options.back:
+                ways[account] = WayBack(original=old, natsfleet=new, settings=settings)
+            else:
+                journal = load_journal(state, source=str(old.client.servers), target=str(new.client.servers))
+                migrations[account] = Migration(old, new, journal, settings)
+        if options.back:
+            return await run.go_back(ways, should_abort=options.abort, ack_wait_s=options.ack_wait)
+        if options.abort:
+            return await run.abort(migrations)
+        return await run.migrate(migrations, copy_only=options.copy_only, ack_wait_s=options.ack_wait)

@@ -1,39 +1,62 @@
-"""Downloads a stream to a temporary file without creating a consumer, which would remove messages from a work queue."""
+"""Downloads a stream to a temporary file, by one of three ways that have no code in common on the server."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+import secrets
 import tempfile
-import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
+from enum import Enum
 from functools import partial
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 import msgspec
-import nats.errors
 
 from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumers import SavedConsumer
 from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
+from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.tools.command import CommandError, progress
-from services.tools.migrate.api import JetStream, StreamInfo
+from services.tools.command import CommandError
+from services.tools.connection.client import Inbox, RequestError
+from services.tools.connection.jetstream import READER_PREFIX, ApiError, JetStream, StreamInfo
 
 CHUNK_TIMEOUT_S: Final = 30.0
-PROGRESS_S: Final = 2.0
+CHUNK_BYTES: Final = 128 << 10
 CONCURRENT_GETS: Final = 256
 GET_WINDOW_BYTES: Final = 32 << 20
 """Keeps the responses in flight below the server's default `max_pending`."""
-GET_COST_BYTES: Final = 16 << 10
-"""Cost of one MSG.GET, in snapshot bytes that take the same time."""
+GET_OVERHEAD_BYTES: Final = 1024
+PULL_MESSAGES: Final = 4096
+PULL_BYTES: Final = 4 << 20
+MESSAGE_COST_BYTES: Final = 16 << 10
+"""Cost of reading one message by itself, in snapshot bytes that take the same time."""
 SNAPSHOT_COST_BYTES: Final = 4 << 20
 """Cost of starting a snapshot, in the same unit."""
 HEAD_BYTES: Final = 8 << 20
 TAR_BYTES_MAX: Final = 256 << 20
 """Before nats-server 2.15, consumers come last in a snapshot. Reading more than this would prolong the cut-over."""
+_SHORT_ACK_TOKENS: Final = 9
+
+
+class Way(Enum):
+    """A way to read a stream's messages."""
+
+    SNAPSHOT = "a snapshot"
+    GETS = "single gets"
+    CONSUMER = "a consumer"
+
+
+class UnreadableError(CommandError):
+    """None of the given ways can read the stream's exact bytes."""
+
+
+class Download(NamedTuple):
+    way: Way
+    batches: Iterator[Batch]
 
 
 class _Message(msgspec.Struct, frozen=True):
@@ -44,6 +67,8 @@ class _Message(msgspec.Struct, frozen=True):
     data: bytes = b""
 
     def encode(self) -> bytes:
+        if "\ufffd" in self.subject:
+            raise UnreadableError(f"JSON cannot carry the subject of message {self.seq}, which may not be UTF-8")
         seconds, _, fraction = self.time.removesuffix("Z").partition(".")
         time_ns = int(datetime.fromisoformat(f"{seconds}Z").timestamp()) * 10**9 + int(fraction.ljust(9, "0"))
         return encode_entry(self.subject, self.data, seq=self.seq, time_ns=time_ns, headers=self.hdrs)
@@ -53,89 +78,158 @@ class _GetResponse(msgspec.Struct, frozen=True):
     message: _Message
 
 
-class ProgressMeter:
-    """Prints the progress of a long transfer every few seconds."""
+def list_ways(js: JetStream, stream: StreamInfo, *, after: int = 0) -> list[Way]:
+    """Return the ways that are safe for a stream, starting with the one that a copy prefers.
 
-    def __init__(self, label: str) -> None:
-        self._label = label
-        self._bytes = 0
-        self._reported_s = time.monotonic()
-
-    def add(self, size: int) -> None:
-        """Count transferred bytes."""
-        self._bytes += size
-        if time.monotonic() - self._reported_s >= PROGRESS_S:
-            self._reported_s = time.monotonic()
-            progress(f"  {self._label}: {self._bytes >> 20} MiB")
+    A consumer would remove messages from a work queue or an interest stream. The response to a get is a third larger
+    than its message, so it may exceed what a leafnode connection carries.
+    """
+    state, limit = stream.state, stream.config.get("max_msg_size", 0)
+    largest = min(state.bytes, limit if limit > 0 else math.inf) * 4 / 3 + GET_OVERHEAD_BYTES
+    ways = [Way.GETS] * (largest <= js.client.info.max_payload or not js.may_cross_leafnode(stream))
+    ways += [Way.CONSUMER] * (stream.config["retention"] == "limits")
+    if _has_snapshots(js, stream):
+        backlog = min(state.messages, state.last_seq - after)
+        cost = backlog * (MESSAGE_COST_BYTES + 2 * state.bytes // max(state.messages, 1))
+        ways.insert(int(cost <= state.bytes + SNAPSHOT_COST_BYTES), Way.SNAPSHOT)
+    return ways
 
 
 @asynccontextmanager
-async def download_messages(js: JetStream, stream: StreamInfo, *, after: int = 0) -> AsyncIterator[Iterator[Batch]]:
-    """Download the messages after sequence `after`, at least up to the last sequence in `stream`."""
-    state = stream.state
-    backlog = min(state.messages, state.last_seq - after)
-    get_cost = backlog * (GET_COST_BYTES + 2 * state.bytes // max(state.messages, 1))
-    with tempfile.TemporaryFile() as file:
-        try:
-            if _has_snapshots(js, stream) and get_cost > state.bytes + SNAPSHOT_COST_BYTES:
-                bounds = await _snapshot(js, stream.name, file)
-                yield split_batches((await asyncio.to_thread(open_backup, file, bounds)).data, after=after)
-            else:
-                await _get_each(js, stream, file, after=after)
-                yield split_batches(iter(partial(file.read, BATCH_BYTES), b""))
-        except ValueError as error:
-            raise CommandError(f"cannot read stream {stream.name} of the {js.side}: {error}") from None
+async def download_messages(
+    js: JetStream, stream: StreamInfo, *, after: int = 0, ways: Sequence[Way] | None = None
+) -> AsyncIterator[Download]:
+    """Download the messages after sequence `after`, at least up to the last in `stream`, by the first way that works."""
+    failure = f"cannot read stream {stream.name} of the {js.side}"
+    cause = "its messages may be too large for a leafnode connection; connect to the server that has the stream"
+    for way in list_ways(js, stream, after=after) if ways is None else ways:
+        with tempfile.TemporaryFile() as file:
+            try:
+                try:
+                    batches = await _download(js, stream, file, way=way, after=after)
+                except UnreadableError as error:
+                    cause = str(error)
+                    continue
+                yield Download(way, batches)
+                return
+            except (ValueError, RequestError) as error:
+                raise CommandError(f"{failure}: {error}") from None
+    raise UnreadableError(f"{failure}: {cause}")
+
+
+async def _download(js: JetStream, stream: StreamInfo, file: IO[bytes], *, way: Way, after: int) -> Iterator[Batch]:
+    if way is Way.SNAPSHOT:
+        state = (await save_snapshot(js, stream, file)).state
+        backup = await asyncio.to_thread(open_backup, file, StreamBounds(state.first_seq, state.last_seq))
+        return split_batches(backup.data, after=after)
+    after = max(after, stream.state.first_seq - 1)
+    if stream.state.messages and after < stream.state.last_seq:
+        with ProgressBar(f"{stream.name}, read from the {js.side}", total=stream.state.last_seq - after) as bar:
+            await (_get_each if way is Way.GETS else _consume)(js, stream, file, bar, after=after)
+    file.write(END)
+    file.seek(0)
+    return split_batches(iter(partial(file.read, BATCH_BYTES), b""))
 
 
 async def download_consumers(js: JetStream, stream: StreamInfo) -> dict[str, SavedConsumer]:
     """Read consumers from a snapshot, the only API that lists pending messages. Return none if that would be slow."""
-    if js.is_at_least(15) or (_has_snapshots(js, stream) and stream.state.bytes <= TAR_BYTES_MAX):
-        with tempfile.TemporaryFile() as file, suppress(ValueError):
-            limit = HEAD_BYTES if js.is_at_least(15) else math.inf
-            return open_backup(file, await _snapshot(js, stream.name, file, consumers=True, limit=limit)).consumers
+    if js.has_archives or (_has_snapshots(js, stream) and stream.state.bytes <= TAR_BYTES_MAX):
+        with tempfile.TemporaryFile() as file, suppress(ValueError, RequestError):
+            limit = HEAD_BYTES if js.has_archives else math.inf
+            state = (await save_snapshot(js, stream, file, consumers=True, limit=limit)).state
+            return open_backup(file, StreamBounds(state.first_seq, state.last_seq)).consumers
     return {}
 
 
 def _has_snapshots(js: JetStream, stream: StreamInfo) -> bool:
-    return stream.config["storage"] == "file" or js.is_at_least(15)
+    return stream.config["storage"] == "file" or js.has_archives
 
 
-async def _snapshot(
-    js: JetStream, name: str, file: IO[bytes], *, consumers: bool = False, limit: float = math.inf
-) -> StreamBounds:
-    chunks, meter = await js.client.subscribe(js.client.new_inbox()), ProgressMeter(f"{name}, read from the {js.side}")
-    try:
-        request = {"deliver_subject": chunks.subject, "no_consumers": not consumers}
-        state = (await js.read(StreamInfo, f"STREAM.SNAPSHOT.{name}", request)).state
-        reconnects = js.client.stats["reconnects"]
-        while (chunk := await chunks.next_msg(CHUNK_TIMEOUT_S)).data and file.tell() < limit:
-            meter.add(file.write(chunk.data))
+async def save_snapshot(
+    js: JetStream, stream: StreamInfo, file: IO[bytes], *, consumers: bool = False, limit: float = math.inf
+) -> StreamInfo:
+    """Write a snapshot to `file`, and return the state that it has. Raise RequestError if it stops early."""
+    client, label = js.client, f"{stream.name}, read from the {js.side}"
+    await client.connect()
+    with client.inbox(timeout_s=CHUNK_TIMEOUT_S) as chunks, ProgressBar(label, total=stream.state.bytes) as bar:
+        request = {
+            "deliver_subject": chunks.subject,
+            "no_consumers": not consumers,
+            "chunk_size": min(CHUNK_BYTES, client.info.max_payload),
+        }
+        saved = await js.read(StreamInfo, f"STREAM.SNAPSHOT.{stream.name}", request)
+        while (chunk := await chunks.next()).payload and file.tell() < limit:
+            file.write(chunk.payload)
+            bar.update(file.tell())
             if chunk.reply:
-                await js.client.publish(chunk.reply)
-        await chunks.unsubscribe()
-    except nats.errors.Error as error:
-        raise ValueError(f"the snapshot stopped ({error})") from None
-    if js.client.stats["reconnects"] != reconnects:
-        raise ValueError("the connection was lost during the snapshot")
-    if (status := chunk.headers or {}).get("Status", "204") != "204":
-        raise ValueError(f"the snapshot ended with {' '.join(status.values())}")
-    return StreamBounds(state.first_seq, state.last_seq)
+                client.publish(chunk.reply)
+    if chunk.status and not chunk.status.startswith("204"):
+        raise RequestError(f"the snapshot ended with {chunk.status}")
+    return saved
 
 
-async def _get_each(js: JetStream, stream: StreamInfo, file: IO[bytes], *, after: int) -> None:
+async def _get_each(js: JetStream, stream: StreamInfo, file: IO[bytes], bar: ProgressBar, *, after: int) -> None:
     async def get(seq: int) -> _GetResponse | None:
         request = {"seq": seq, "next_by_subj": ">"}
         return await js.find(
             _GetResponse, f"STREAM.MSG.GET.{stream.name}", request, missing=ErrorCode.MESSAGE_NOT_FOUND
         )
 
-    window = min(max(GET_WINDOW_BYTES // js.client.max_payload, 1), CONCURRENT_GETS)
-    after, last = max(after, stream.state.first_seq - 1), stream.state.last_seq
-    meter = ProgressMeter(f"{stream.name}, read from the {js.side}")
+    window = min(max(GET_WINDOW_BYTES // js.client.info.max_payload, 1), CONCURRENT_GETS)
+    start, last = after, stream.state.last_seq
     while after < last:
         responses = await asyncio.gather(*map(get, range(after + 1, min(after + window, last) + 1)))
         by_seq = {response.message.seq: response.message for response in responses if response}
-        meter.add(file.write(b"".join(by_seq[seq].encode() for seq in sorted(by_seq) if seq <= last)))
+        file.write(b"".join(by_seq[seq].encode() for seq in sorted(by_seq) if seq <= last))
         after = max(by_seq, default=last)
-    file.write(END)
-    file.seek(0)
+        bar.update(after - start)
+
+
+async def _consume(js: JetStream, stream: StreamInfo, file: IO[bytes], bar: ProgressBar, *, after: int) -> None:
+    name = READER_PREFIX + secrets.token_hex(8)
+    config = {"name": name, "ack_policy": "none", "deliver_policy": "by_start_sequence", "opt_start_seq": after + 1}
+    try:
+        await js.call(f"CONSUMER.CREATE.{stream.name}.{name}", {"stream_name": stream.name, "config": config})
+        with js.client.inbox(timeout_s=0) as inbox:
+            inbox.asked = f"{js.prefix}CONSUMER.MSG.NEXT.{stream.name}.{name}"
+            async for seq, entry in _pull(js, inbox):
+                if seq <= stream.state.last_seq:
+                    file.write(entry)
+                    bar.update(seq - after)
+                if seq >= stream.state.last_seq:
+                    break
+    except (ApiError, RequestError) as error:
+        raise UnreadableError(f"a consumer cannot read it: {error}") from None
+    finally:
+        with suppress(ApiError):  # the server removes it once it is inactive
+            await js.request(f"{js.prefix}CONSUMER.DELETE.{stream.name}.{name}", b"")
+
+
+class _Delivery(NamedTuple):
+    seq: int
+    entry: bytes
+
+
+async def _pull(js: JetStream, inbox: Inbox) -> AsyncIterator[_Delivery]:
+    """Yield a consumer's messages until it has none left. Raise UnreadableError if one goes missing."""
+    request = {"batch": PULL_MESSAGES, "max_bytes": PULL_BYTES + 2 * js.client.info.max_payload, "no_wait": True}
+    count = 0
+    while True:
+        js.client.publish(inbox.asked, msgspec.json.encode(request), reply=inbox.subject)
+        for index in range(PULL_MESSAGES):
+            if not (message := await inbox.next()).reply:
+                if index:
+                    break
+                if message.status.startswith("404"):
+                    return
+                raise UnreadableError(f"a consumer answered {message.status}")
+            tokens = message.reply.split(".")
+            seq, delivery, time_ns, pending = map(
+                int, tokens[5:9] if len(tokens) == _SHORT_ACK_TOKENS else tokens[7:11]
+            )
+            if delivery != (count := count + 1):
+                raise UnreadableError(f"a consumer's delivery {count} did not arrive")
+            entry = encode_entry(message.subject, message.payload, seq=seq, time_ns=time_ns, headers=message.headers)
+            yield _Delivery(seq, entry)
+            if not pending:
+                return

@@ -10,7 +10,7 @@ import msgspec
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.files.atomic_write import write_atomically
 from services.tools.command import CommandError
-from services.tools.migrate.api import StreamState
+from services.tools.connection.jetstream import StreamState
 
 
 class StreamRecord(msgspec.Struct):

@@ -1,225 +1,239 @@
-"""The phases of a migration. Each can be repeated after an interruption."""
+"""The steps that move one account to natsfleet. Each can be repeated after an interruption."""
 
 from __future__ import annotations
 
-import math
-import time
-from pathlib import Path
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from typing import Final
 
 from services.jetstream_node.api.import_handler import ImportBatch
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
-from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.quote import quote
 from services.tools.command import CommandError, progress
+from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
 from services.tools.migrate import freeze
-from services.tools.migrate.api import JetStream, StreamInfo, StreamState
 from services.tools.migrate.journal import Journal, StreamRecord
 from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
-from services.tools.migrate.verify import verify
+from services.tools.migrate.selection import Settings, list_session_streams, select_streams
+from services.tools.migrate.verify import Verdict, verify
 
-CAUGHT_UP_S: Final = 1.0
-"""Catch-up ends when a round takes less than this, or is not clearly faster than the previous one."""
-CONVERGENCE_RATIO: Final = 0.8
 SETTLE_ATTEMPTS: Final = 20
+_WHILE_STAGED: Final[JsonObject] = {"sealed": False, "consumer_limits": {}, "max_consumers": (1 << 31) - 1}
+"""Limits on consumers apply from the activation on. Existing consumers may be older than them, and would inherit them."""
 
 
-class Settings(NamedTuple):
-    """Command-line settings. An empty `streams` selects all streams."""
-
-    state_file: Path
-    streams: list[str]
-    replicas: int | None
-    drop_placement: bool
-    ack_wait_s: float
-
-
-def _report_unknown_keys(name: str, record: StreamRecord) -> None:
+def _warn_about_settings(name: str, record: StreamRecord) -> None:
     owners = {f"stream {name}": find_unknown_keys(record.config.get("metadata") or (), known=STREAM_KEYS)}
     for consumer, config in record.consumers.items():
         owners[f"consumer {name} > {consumer}"] = find_unknown_keys(config.get("metadata") or (), known=CONSUMER_KEYS)
     for owner, keys in owners.items():
         for key in keys:
             progress(f"warning: the metadata key {quote(key)} of {owner} is copied, but has no effect")
+    if record.config["max_consumers"] <= 0 and len(record.consumers) >= JetStreamLimits().default_max_consumers:
+        progress(
+            f"warning: all {len(record.consumers)} consumers of {name} are copied, but further ones need a higher "
+            "default_max_consumers on the target, or max_consumers on the stream"
+        )
 
 
 class Migration:
-    """Moves the streams of one account."""
+    """Moves the streams of one account. It is a `cutover.Move`."""
 
     def __init__(self, source: JetStream, target: JetStream, journal: Journal, settings: Settings) -> None:
-        self._source = source
+        self.source = source
         self._target = target
         self._journal = journal
         self._settings = settings
+        self._moved_earlier: set[str] = set()
 
-    async def run(self, *, copy_only: bool) -> None:
-        """Run the migration, resuming from the phase recorded in the journal."""
-        journal = self._journal
-        if journal.phase == "copying":
-            await self._copy()
-            if copy_only:
-                return progress("The target is caught up. Run again without --copy-only to cut over.")
-        elif copy_only:
-            raise CommandError("the cut-over has begun; run again without --copy-only")
-        else:
-            await self._check_same_migration()
-        if journal.phase != "active":
-            await self._cut_over()
-        await self._report_skipped()
-        progress("Verifying")
-        source, target = self._source, self._target
-        failed = [
-            name for name, item in journal.streams.items() if not await verify(source, target, name, item.at_cutover)
-        ]
-        if failed:
-            raise CommandError(f"verification failed for {', '.join(failed)}; the source still has its messages")
-        progress(f"Migrated and verified {len(journal.streams)} stream(s).")
+    @property
+    def is_copying(self) -> bool:
+        """Whether the cut-over has yet to begin."""
+        return self._journal.phase == "copying"
 
-    async def abort(self) -> None:
-        """Resume the source and delete the staged streams."""
-        if not self._settings.state_file.exists():
-            raise CommandError(f"there is no migration to abort in {self._settings.state_file}")
-        if self._journal.phase not in ("copying", "frozen"):
-            raise CommandError("too late to abort: the target may have accepted writes. Run without --abort to finish")
-        if self._journal.phase == "frozen":
-            await self._check_same_migration()
-            await self._unfreeze()
-        for name in list(self._journal.streams):
-            await self._discard(name)
-        self._settings.state_file.unlink()
-        progress("Aborted. The source is serving clients again.")
+    @property
+    def is_active(self) -> bool:
+        """Whether the target serves all streams."""
+        return self._journal.phase == "active"
 
-    def _save(self) -> None:
-        self._journal.save(self._settings.state_file)
+    @property
+    def streams(self) -> Mapping[str, StreamRecord]:
+        """The streams of this migration."""
+        return self._journal.streams
+
+    @property
+    def pending(self) -> Mapping[str, StreamRecord]:
+        return self._journal.streams if self._journal.phase in ("copying", "frozen") else {}
+
+    async def prepare(self) -> None:
+        """Find out how far an earlier run got, from the state file or else from the source's markers."""
+        if not self.is_copying:
+            return await self._check_same_migration()
+        streams = await select_streams(self.source, self._settings.streams)
+        markers = {stream.name: marker for stream in streams if (marker := freeze.read_marker(stream))}
+        if len(verified := {name for name, marker in markers.items() if marker.is_verified}) < len(streams):
+            self._moved_earlier = verified
+        records, may_be_serving = {}, False
+        for stream in streams:
+            if stream.name in markers.keys() - self._moved_earlier:
+                marker, record = markers[stream.name], await freeze.read_original(self.source, stream)
+                records[stream.name] = record
+                if marker.at_cutover is not None:
+                    record.at_cutover, copy = marker.at_cutover, await self._target.find_stream(stream.name)
+                    if copy is None or copy.created != marker.copy_created:
+                        raise CommandError(
+                            f"stream {stream.name} was moved to {marker.target}, but the target does not have that "
+                            "copy; check --to and its account"
+                        )
+                    may_be_serving |= STAGED_KEY not in copy.metadata
+        if records:
+            progress("Continuing a migration whose state file is missing")
+            self._journal.streams = records
+            self._journal.phase = "activating" if may_be_serving else "frozen"
+            if not may_be_serving:
+                await self.unfreeze()  # the earlier run may have marked only some of its streams
 
     async def _check_same_migration(self) -> None:
         """Check that the journal matches the source's streams. The URLs alone do not identify the account."""
         streams = self._journal.streams
-        infos = [
-            await self._source.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
-            for name in streams
-        ]
+        infos = [await self.source.find_stream(name) for name in streams]
         is_same_account = any(item and item.created == streams[item.name].created for item in infos)
         if not is_same_account or not set(self._settings.streams) <= streams.keys():
             raise CommandError(
                 f"{self._settings.state_file} belongs to other streams or another account; use another --state"
             )
 
-    async def _report_skipped(self) -> None:
-        streams = self._journal.streams
-        if not self._settings.streams and (others := set(await self._source.names("STREAM.NAMES")) - streams.keys()):
-            progress(
-                f"warning: not part of this migration: {', '.join(sorted(others))}; move them with another --state"
+    def check_can_abort(self) -> None:
+        """Raise CommandError once the target may have accepted writes."""
+        if self._journal.phase not in ("copying", "frozen"):
+            raise CommandError(
+                "too late to abort: the target may have accepted writes. Run without --abort to finish; "
+                "--back then returns to the source"
             )
 
-    async def _copy(self) -> None:
-        await self._stage(check_consumers=True)
-        count = len(self._journal.streams)
-        progress(f"Copying {count} stream(s)")
-        for number, name in enumerate(self._journal.streams, 1):
-            stream = await self._source.stream(name)
-            loaded = await copy_messages(self._source, self._target, stream)
-            progress(f"  [{number}/{count}] {name}: {loaded.messages} messages, {stream.state.bytes >> 20} MiB")
-        previous_s = math.inf
-        while True:
-            start_s = time.monotonic()
-            await self._stage(check_consumers=False)
-            for name in self._journal.streams:
-                await copy_messages(self._source, self._target, await self._source.stream(name))
-            round_s = time.monotonic() - start_s
-            progress(f"Catching up took {round_s:.1f} s")
-            if round_s < CAUGHT_UP_S or round_s > CONVERGENCE_RATIO * previous_s:
-                return
-            previous_s = round_s
+    async def abort(self) -> None:
+        """Resume the source and delete the staged streams."""
+        if self._journal.phase == "frozen":
+            await self.unfreeze()
+        created = {stream.name: stream.created for stream in await select_streams(self.source, self._settings.streams)}
+        for name, time in (created | {name: record.created for name, record in self.streams.items()}).items():
+            await self._discard(name, created=time)
+        self._settings.state_file.unlink(missing_ok=True)
 
-    async def _stage(self, *, check_consumers: bool) -> None:
+    def _save(self) -> None:
+        self._journal.save(self._settings.state_file)
+
+    # Copying.
+
+    async def plan(self) -> None:
+        """Read the source's streams, and check that the target can take them. This changes neither side."""
+        streams = await select_streams(self.source, self._settings.streams)
+        records = {}
+        for stream in (stream for stream in streams if stream.name not in self._moved_earlier):
+            records[stream.name] = await freeze.read_original(self.source, stream)
+            if (staged := await self._target.find_stream(stream.name)) is None:
+                continue
+            if staged.created == stream.created:
+                raise CommandError("--from and --to name the same account of the same JetStream")
+            if staged.metadata.get(STAGED_KEY) != stream.created:
+                raise CommandError(
+                    f"the target has another stream named {stream.name}; delete it, or choose streams with --stream"
+                )
+        for name, record in self.streams.items():
+            if name not in records:
+                await self._discard(name, created=record.created)
+        self._journal.streams = records
+
+    async def stage(self, *, check_consumers: bool) -> None:
         """Create the staged streams, so that the target rejects unsupported settings before the source is modified."""
-        source, target = self._source, self._target
-        streams = [await source.stream(name) for name in self._settings.streams or await source.names("STREAM.NAMES")]
-        if not streams:
-            raise CommandError("the source account has no streams")
-        for name in self._journal.streams.keys() - {stream.name for stream in streams}:
-            await self._discard(name)
-        # Copy origins first: a message that leaves a work queue meanwhile is then found in the sourcing stream.
-        streams.sort(key=lambda stream: stream.has_origin)
-        self._journal.streams = {stream.name: StreamRecord(stream.created, stream.config) for stream in streams}
         self._save()
-        for stream in streams:
-            name, staged = stream.name, await self._find_on_target(stream.name)
-            if freeze.FROZEN_PREFIX + name in stream.config.get("subjects", ()):
-                raise CommandError(
-                    f"stream {name} was frozen by another migration; resume that one with its state file"
-                )
-            if staged is None:
-                config = self._target_config(stream.config) | {"sealed": False}
-                config["metadata"] = config.get("metadata", {}) | {STAGED_KEY: stream.created}
-                await target.call(f"STREAM.CREATE.{name}", config)
-            elif staged.config["metadata"].get(STAGED_KEY) != stream.created:
-                raise CommandError(
-                    f"the target has another stream named {name}; delete it, or choose streams with --stream"
-                )
-            record = self._journal.streams[name]
-            record.consumers = {item.name: item.config for item in await source.consumers(name)}
+        for name, record in self.streams.items():
+            if await self._target.find_stream(name) is None:
+                config = self._settings.adapt(record.config) | _WHILE_STAGED
+                config["metadata"] = (config.get("metadata") or {}) | {STAGED_KEY: record.created}
+                await self._target.call(f"STREAM.CREATE.{name}", config)
             if check_consumers:
-                await copy_consumers(target, name, record.consumers)
-                _report_unknown_keys(name, record)
+                await copy_consumers(self._target, name, record.consumers)
+                _warn_about_settings(name, record)
 
-    def _target_config(self, config: JsonObject) -> JsonObject:
-        filtered = {
-            key: value for key, value in config.items() if key != "placement" or not self._settings.drop_placement
-        }
-        return filtered | {"num_replicas": self._settings.replicas or config["num_replicas"]}
+    async def copy(self, *, is_first: bool) -> None:
+        """Copy what the target lacks."""
+        for number, name in enumerate(self.streams, 1):
+            loaded = await copy_messages(self.source, self._target, stream := await self.source.stream(name))
+            if is_first:
+                size = f"{loaded.messages} messages, {stream.state.bytes >> 20} MiB"
+                progress(f"  [{number}/{len(self.streams)}] {name}: {size}")
 
-    async def _find_on_target(self, name: str) -> StreamInfo | None:
-        return await self._target.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
-
-    async def _discard(self, name: str) -> None:
-        record, staged = self._journal.streams.pop(name), await self._find_on_target(name)
-        if staged is not None and staged.config["metadata"].get(STAGED_KEY) == record.created:
+    async def _discard(self, name: str, *, created: str) -> None:
+        staged = await self._target.find_stream(name)
+        if staged is not None and staged.metadata.get(STAGED_KEY) == created:
             await self._target.call(f"STREAM.DELETE.{name}")
             progress(f"Deleted the unfinished copy of {name}")
 
-    async def _cut_over(self) -> None:
-        journal, start_s = self._journal, time.monotonic()
-        if journal.phase != "activating":
-            journal.phase = "frozen"
-            self._save()
-            try:
-                progress("Cut-over: pausing consumers on the source")
-                await freeze.pause_consumers(self._source, journal.streams, ack_wait_s=self._settings.ack_wait_s)
-                progress("Cut-over: stopping publishes on the source")
-                start_s = time.monotonic()
-                await freeze.stop_publishes(self._source, journal.streams)
-                for name, record in journal.streams.items():
-                    await self._finish(name, record)
-            except BaseException as error:
-                progress(f"The cut-over failed ({str(error) or 'interrupted'}); resuming the source")
-                await self._unfreeze()
-                raise
-            journal.phase = "activating"
-            self._save()
-        for name, record in journal.streams.items():
-            if STAGED_KEY in (await self._target.stream(name)).config.get("metadata", ()):
-                active = await self._target.read(
-                    StreamInfo, f"STREAM.UPDATE.{name}", self._target_config(record.config)
-                )
-                if (dropped := record.at_cutover.messages - active.state.messages) > 0 and not active.changes_by_itself:
-                    progress(f"  warning: retention removed {dropped} message(s) of {name} that the source still has")
-        journal.phase = "active"
-        self._save()
-        progress(
-            f"The target is live; publishing was paused for {time.monotonic() - start_s:.1f} s. Point clients at it now."
-        )
+    # Verification.
 
-    async def _unfreeze(self) -> None:
-        await freeze.resume(self._source, self._journal.streams)
+    async def verify(self) -> list[Verdict]:
+        """Compare each stream with its copy, and note on the source which are equal."""
+        if not self._settings.streams:
+            names = await self.source.names("STREAM.NAMES")
+            if sessions := list_session_streams(names):
+                progress(f"MQTT sessions do not migrate, so these streams stay behind: {', '.join(sessions)}")
+            if others := set(names) - self.streams.keys() - set(sessions) - self._moved_earlier:
+                progress(
+                    f"warning: not part of this migration: {', '.join(sorted(others))}; move them with another --state"
+                )
+        verdicts = []
+        for name, record in self.streams.items():
+            verdicts.append(verdict := await verify(self.source, self._target, name, record.at_cutover))
+            if not verdict["problem"]:
+                await self._record_cutover(name, record, is_verified=True)
+        return verdicts
+
+    # The cut-over.
+
+    async def pause(self) -> None:
+        self._journal.phase = "frozen"
+        self._save()
+        await freeze.pause_consumers(self.source, self.streams, target=self._journal.target)
+
+    async def unfreeze(self) -> None:
+        await freeze.resume(self.source, self.streams)
         self._journal.phase = "copying"
         self._save()
 
-    async def _finish(self, name: str, record: StreamRecord) -> None:
+    async def commit(self) -> None:
+        for name, record in self.streams.items():
+            await self._record_cutover(name, record)
+        self._journal.phase = "activating"
+        self._save()
+
+    async def _record_cutover(self, name: str, record: StreamRecord, *, is_verified: bool = False) -> None:
+        copy = await self._target.stream(name)
+        await freeze.record_cutover(
+            self.source, record, target=self._journal.target, copy=copy, is_verified=is_verified
+        )
+
+    async def activate(self) -> None:
+        for name, record in self.streams.items():
+            if STAGED_KEY in (await self._target.stream(name)).metadata:
+                config = self._settings.adapt(record.config)
+                active = await self._target.read(StreamInfo, f"STREAM.UPDATE.{name}", config)
+                if (dropped := record.at_cutover.messages - active.state.messages) > 0 and not active.changes_by_itself:
+                    progress(f"  warning: retention removed {dropped} message(s) of {name} that the source still has")
+        self._journal.phase = "active"
+        self._save()
+
+    async def finish(self) -> None:
+        for name, record in self.streams.items():
+            copy = await self._target.stream(name)
+            if copy.metadata.get(STAGED_KEY) != record.created:
+                raise CommandError(f"stream {name} on the target is not the unfinished copy of this migration")
+            await self._finish_stream(name, record)
+
+    async def _finish_stream(self, name: str, record: StreamRecord) -> None:
         """Do the final sync of a stream. Consumer positions are read first, so that none is ahead of the messages."""
-        source, target = self._source, self._target
+        source, target = self.source, self._target
         consumers = await source.consumers(name)
         states = await fetch_consumer_states(source, await source.stream(name), consumers)
         record.at_cutover = await self._settle(name)
@@ -235,10 +249,10 @@ class Migration:
 
     async def _settle(self, name: str) -> StreamState:
         """Copy until both sides match. Publishes already queued on the source may still arrive."""
-        stream = await self._source.stream(name)
+        stream = await self.source.stream(name)
         for _ in range(SETTLE_ATTEMPTS):
-            loaded = await copy_messages(self._source, self._target, stream)
-            stream = await self._source.stream(name)
+            loaded = await copy_messages(self.source, self._target, stream)
+            stream = await self.source.stream(name)
             has_all = loaded.last_seq == stream.state.last_seq or stream.has_origin
             if has_all and (loaded.messages == stream.state.messages or stream.changes_by_itself):
                 return loaded

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -10,25 +11,27 @@ from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.engine.archives import SequenceRange
-from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.process.command_line import ProgressBar
 from services.tools.command import progress
-from services.tools.migrate.api import ConsumerInfo, JetStream, StreamInfo, StreamState
-from services.tools.migrate.download import ProgressMeter, download_consumers, download_messages
+from services.tools.connection.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState
+from services.tools.migrate.download import download_consumers, download_messages
 
 DELETED_LIST_MAX: Final = 1_000_000
 """Above this many interior deletes, gaps are derived from the messages instead of the server's list."""
+DELETED_ENTRY_BYTES: Final = 32
 RANGES_PER_BATCH: Final = 10_000
 
 
 async def copy_messages(source: JetStream, target: JetStream, stream: StreamInfo) -> StreamState:
     """Copy the messages after the target's last sequence, apply deletions and return the target's totals."""
     name, state = stream.name, stream.state
-    loaded, meter = await target.load(name, ImportBatch()), ProgressMeter(f"{name}, written")
+    loaded = await target.load(name, ImportBatch())
     if loaded.last_seq < state.last_seq:
-        async with download_messages(source, stream, after=loaded.last_seq) as batches:
-            for batch in batches:
-                await target.load(name, ImportBatch(batch.entries))
-                meter.add(len(batch.entries))
+        async with download_messages(source, stream, after=loaded.last_seq) as download:
+            with ProgressBar(f"{name}, written", total=state.last_seq - loaded.last_seq) as bar:
+                for batch in download.batches:
+                    await target.load(name, ImportBatch(batch.entries))
+                    bar.update(batch.summary.last_seq - loaded.last_seq)
     # An entry without a subject only advances the sequence past deleted messages.
     skip = encode_entry("", b"", seq=state.last_seq) if state.last_seq else b""
     front = state.first_seq - 1 if state.messages else state.last_seq
@@ -41,11 +44,12 @@ async def copy_messages(source: JetStream, target: JetStream, stream: StreamInfo
 
 
 async def _find_gaps(source: JetStream, stream: StreamInfo) -> list[SequenceRange]:
-    if stream.state.num_deleted <= DELETED_LIST_MAX:
+    fitting = source.client.info.max_payload // DELETED_ENTRY_BYTES if source.may_cross_leafnode(stream) else math.inf
+    if stream.state.num_deleted <= min(DELETED_LIST_MAX, fitting):
         return merge_ranges((await source.stream(stream.name, with_deleted=True)).state.deleted)
     gaps, last = [], 0
-    async with download_messages(source, stream) as batches:
-        for batch in batches:
+    async with download_messages(source, stream) as download:
+        for batch in download.batches:
             gaps += batch.summary.gaps
             last = batch.summary.last_seq
     return [*gaps, SequenceRange(last + 1, stream.state.last_seq)]
@@ -62,7 +66,7 @@ def merge_ranges(sequences: Iterable[int]) -> list[SequenceRange]:
 async def copy_consumers(target: JetStream, stream: str, configs: Mapping[str, JsonObject]) -> None:
     """Replace all consumers of the staged stream with these."""
     for name in await target.names(f"CONSUMER.NAMES.{stream}"):
-        await target.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
+        await target.delete_consumer(stream, name)
     for name, config in configs.items():
         # natsfleet replicates a consumer with its stream.
         await target.call(

@@ -4,14 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple, TypedDict
 
 from services.jetstream_node.backup.reader import Batch
 from services.shared.engine.archives import join, summarize
 from services.tools.command import progress
-from services.tools.migrate.api import JetStream, StreamInfo, StreamState
-from services.tools.migrate.download import download_messages
+from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
+from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
+
+_PREFERRED_WAYS: Final = (Way.CONSUMER, Way.SNAPSHOT, Way.GETS)
+"""A copy uses a consumer only across a leafnode connection, or where nothing else can read the stream."""
+
+
+class Verdict(TypedDict):
+    """The result for one stream. `problem` is empty if both sides are equal."""
+
+    stream: str
+    messages: int
+    sha256: str
+    problem: str
 
 
 class Comparison(NamedTuple):
@@ -20,6 +33,11 @@ class Comparison(NamedTuple):
     messages: int
     source_hash: str
     target_hash: str
+
+
+class _Pass(NamedTuple):
+    way: Way
+    result: Comparison
 
 
 def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) -> Comparison:
@@ -37,28 +55,48 @@ def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) 
     return Comparison(count, *(digest.hexdigest() for digest in hashes))
 
 
-async def verify(source: JetStream, target: JetStream, name: str, at_cutover: StreamState) -> bool:
+async def verify(source: JetStream, target: JetStream, name: str, at_cutover: StreamState) -> Verdict:
     """Verify a stream and print the result.
 
-    The target is live, so retention may have removed messages since the cut-over.
+    The source is read in a way that the copy did not use, or else in two ways, so that a fault of one cannot hide
+    itself. The target is live, so retention may have removed messages since the cut-over.
     """
     old, new = await source.stream(name), await target.stream(name)
-    async with download_messages(source, old) as source_batches, download_messages(target, new) as target_batches:
-        result = await asyncio.to_thread(compare, source_batches, target_batches, last_seq=at_cutover.last_seq)
+    ways = sorted(list_ways(source, old), key=_PREFERRED_WAYS.index)
+    way, result = await _compare_by(ways, source, target, name, last_seq=at_cutover.last_seq)
+    used, problem = [way], _find_problem(result, old, new, at_cutover)
+    if not problem and (way is not Way.CONSUMER or source.may_cross_leafnode(old)):
+        with suppress(UnreadableError):  # only one way can read this stream, which the output shows
+            others = ways[ways.index(way) + 1 :]
+            way, result = await _compare_by(others, source, target, name, last_seq=at_cutover.last_seq)
+            used, problem = [*used, way], _find_problem(result, old, new, at_cutover)
     removed = at_cutover.messages - result.messages
-    problem = ""
-    if result.source_hash != result.target_hash:
-        problem = f"the hashes differ: {result.source_hash} on the source, {result.target_hash} on the target"
-    elif old.state.last_seq > at_cutover.last_seq and not old.changes_by_itself:
-        problem = f"the source has stored {old.state.last_seq - at_cutover.last_seq} message(s) since the cut-over"
-    elif removed and not _removes_messages(new):
-        problem = f"{removed} message(s) are missing on one side, or were deleted since the cut-over"
     note = f"; {removed} removed since the cut-over" if removed else ""
-    verdict = (
-        f"FAILED, {problem}" if problem else f"{result.messages} messages equal, sha256 {result.target_hash}{note}"
-    )
-    progress(f"  {name}: {verdict}")
-    return not problem
+    equal = f"{result.messages} messages equal, sha256 {result.target_hash}{note}"
+    progress(f"  {name}: FAILED, {problem}" if problem else f"  {name}: {equal}; read by {_list(used)}")
+    return Verdict(stream=name, messages=result.messages, sha256=result.target_hash, problem=problem)
+
+
+def _list(ways: Sequence[Way]) -> str:
+    return " and ".join(way.value for way in ways)
+
+
+async def _compare_by(ways: Sequence[Way], source: JetStream, target: JetStream, name: str, *, last_seq: int) -> _Pass:
+    async with (
+        download_messages(source, await source.stream(name), ways=ways) as old,
+        download_messages(target, await target.stream(name)) as new,
+    ):
+        return _Pass(old.way, await asyncio.to_thread(compare, old.batches, new.batches, last_seq=last_seq))
+
+
+def _find_problem(result: Comparison, old: StreamInfo, new: StreamInfo, at_cutover: StreamState) -> str:
+    if result.source_hash != result.target_hash:
+        return f"the hashes differ: {result.source_hash} on the source, {result.target_hash} on the target"
+    if old.state.last_seq > at_cutover.last_seq and not old.changes_by_itself:
+        return f"the source has stored {old.state.last_seq - at_cutover.last_seq} message(s) since the cut-over"
+    if (removed := at_cutover.messages - result.messages) and not _removes_messages(new):
+        return f"{removed} message(s) are missing on one side, or were deleted since the cut-over"
+    return ""
 
 
 def _removes_messages(stream: StreamInfo) -> bool:

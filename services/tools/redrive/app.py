@@ -8,28 +8,30 @@ import os
 
 from services.jetstream_node.consumers.dead_letters import CAUSES
 from services.jetstream_node.schema.config import is_valid_name
+from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
 from services.tools.command import run_command
-from services.tools.connection import add_credential_options, connect
-from services.tools.migrate.api import JetStream
+from services.tools.connection.client import connect
+from services.tools.connection.jetstream import JetStream
+from services.tools.connection.settings import add_connection_options, resolve_settings
 from services.tools.redrive.letters import Selection
-from services.tools.redrive.run import Redrive
+from services.tools.redrive.run import Outcome, Redrive
 from services.tools.redrive.sender import Sender
 
 
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="natsfleet redrive",
-        description="Publishes dead letters to their origin streams, and deletes each once it is stored there.",
+    parser = command_parser(
+        "natsfleet redrive",
+        "Publishes dead letters to their origin streams, and deletes each once it is stored there.",
+        example="natsfleet redrive DEAD --consumer worker --dry-run",
     )
     parser.add_argument("stream", help="the dead letter stream")
-    parser.add_argument("--server", "-s", metavar="URL", default=os.environ.get("NATS_URL", "127.0.0.1:4222"))
-    parser.add_argument("--domain", metavar="NAME", help="JetStream domain")
-    add_credential_options(parser)
     parser.add_argument("--dry-run", action="store_true", help="list the letters and change nothing")
     parser.add_argument("--keep", action="store_true", help="do not delete the letters")
     parser.add_argument("--to-subject", metavar="SUBJECT", help="publish on this subject of the origin stream")
+    add_json_option(parser)
+    add_connection_options(parser)
     filters = parser.add_argument_group("filters")
     filters.add_argument("--origin", metavar="STREAM", help="the stream that the letters came from")
     filters.add_argument("--consumer", metavar="NAME", help="the consumer that gave them up")
@@ -39,7 +41,7 @@ def main(arguments: list[str]) -> int:
     filters.add_argument("--last-seq", type=_parse_count, metavar="N", help="in the dead letter stream")
     filters.add_argument("--limit", type=_parse_count, metavar="N", help="stop after sending this many")
     options = parser.parse_args(arguments)
-    for name in (options.stream, options.domain, options.origin, options.consumer):
+    for name in (options.stream, options.origin, options.consumer):
         if name is not None and not (name and is_valid_name(name)):
             parser.error(f"{name!r} is not a valid name")
     if not is_valid_subject(options.subject):
@@ -48,7 +50,7 @@ def main(arguments: list[str]) -> int:
         parser.error(f"{options.to_subject!r} is not a valid subject without wildcards")
     if options.last_seq is not None and options.last_seq < options.first_seq:
         parser.error("--last-seq is below --first-seq")
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)))
+    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
 
 
 def _parse_count(text: str) -> int:
@@ -57,10 +59,10 @@ def _parse_count(text: str) -> int:
     return int(text)
 
 
-async def _run(options: argparse.Namespace) -> None:
+async def _run(options: argparse.Namespace) -> Outcome:
     selection = Selection(**{name: getattr(options, name) for name in Selection.__struct_fields__})
-    async with connect(options.server, vars(options)) as client:
-        api = JetStream(client, side="server", domain=options.domain)
+    async with connect(resolve_settings(options, os.environ)) as client:
+        api = JetStream(client, side="server")
         sender = Sender(api, source=options.stream, to_subject=options.to_subject)
         redrive = Redrive(api, sender, stream=await api.stream(options.stream), selection=selection)
-        await redrive.run(dry_run=options.dry_run, keep=options.keep)
+        return await redrive.run(dry_run=options.dry_run, keep=options.keep)

@@ -7,15 +7,26 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from services.shared.wire.integers import parse_int64
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.tools.connection.jetstream import JetStream
+
 _PREFIX: Final = "Natsfleet-Dead-Letter-"
 _RENAMED_PREFIX: Final = "Natsfleet-Original-"
 
 
 class Header(NamedTuple):
-    """One header line. Names may repeat."""
+    """One header line as it was stored, with surrogate escapes for bytes that are not UTF-8. Names may repeat."""
 
-    name: str
-    value: str
+    line: str
+
+    @property
+    def name(self) -> str:
+        return self.line.partition(":")[0]
+
+    @property
+    def value(self) -> str:
+        return self.line.partition(":")[2].strip(" \t")
 
 
 class StoredMessage(Struct, frozen=True):
@@ -27,12 +38,27 @@ class StoredMessage(Struct, frozen=True):
     hdrs: bytes = b""
     data: bytes = b""
 
+    @property
+    def headers(self) -> list[Header]:
+        return [Header(line) for line in self.hdrs.decode(errors="surrogateescape").split("\r\n")[1:] if line]
+
+
+class _GetResponse(Struct, frozen=True):
+    message: StoredMessage
+
+
+async def get_message(api: JetStream, stream: str, **request: int | str) -> StoredMessage | None:
+    """Send `STREAM.MSG.GET`. Return None if there is no such message."""
+    response = await api.find(_GetResponse, f"STREAM.MSG.GET.{stream}", request, missing=ErrorCode.MESSAGE_NOT_FOUND)
+    return response.message if response else None
+
 
 class Letter(Struct, frozen=True, kw_only=True):
     """A dead letter. `headers` are the application's; `renamed` were `Nats-*` headers of the original."""
 
     message: StoredMessage
     origin: str
+    origin_seq: int
     consumer: str
     reason: str
     has_content: bool
@@ -48,9 +74,8 @@ def parse_letter(message: StoredMessage) -> Letter | None:
 
     The server stores a letter under its original subject, which a client cannot do by publishing to the stream.
     """
-    lines = (line.partition(":") for line in message.hdrs.decode(errors="surrogateescape").split("\r\n")[1:] if line)
-    headers = [Header(name, value.strip()) for name, _, value in lines]
-    own = {name.removeprefix(_PREFIX): value for name, value in headers if name.startswith(_PREFIX)}
+    headers = message.headers
+    own = {each.name.removeprefix(_PREFIX): each.value for each in headers if each.name.startswith(_PREFIX)}
     if not own.keys() >= {"Stream", "Consumer", "Reason"} or own.get("Subject") != message.subject:
         return None
     renamed: dict[str, Header] = {}
@@ -60,6 +85,7 @@ def parse_letter(message: StoredMessage) -> Letter | None:
     return Letter(
         message=message,
         origin=own["Stream"],
+        origin_seq=parse_int64(own.get("Sequence", "")) or 0,
         consumer=own["Consumer"],
         reason=own["Reason"],
         has_content="Content" not in own,

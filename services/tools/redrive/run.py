@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import TypedDict
 
-import msgspec
-
-from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
-from services.tools.migrate.api import ApiError, JetStream, StreamInfo
-from services.tools.redrive.letters import Letter, Selection, StoredMessage, parse_letter
+from services.tools.connection.jetstream import ApiError, JetStream, StreamInfo
+from services.tools.redrive.letters import Letter, Selection, StoredMessage, get_message, parse_letter
 from services.tools.redrive.sender import RejectedError, Sender
 
 
-class _GetResponse(msgspec.Struct, frozen=True):
-    message: StoredMessage
+class Outcome(TypedDict):
+    """The output of `--json`: the sequences of the letters that were sent, and why each of the others was not."""
+
+    sent: list[int]
+    skipped: dict[int, str]
 
 
 class Redrive:
@@ -26,30 +27,31 @@ class Redrive:
         self._stream = stream
         self._selection = selection
 
-    async def run(self, *, dry_run: bool, keep: bool) -> None:
+    async def run(self, *, dry_run: bool, keep: bool) -> Outcome:
         """Raise CommandError at the end if a letter could not be sent."""
         name = self._stream.name
         if self._stream.config.get("deny_delete") and not keep:
             raise CommandError(f"{name} does not allow deletes, so every run would resend its letters; see --keep")
-        verb, sent, skipped = "would send" if dry_run else "sent", 0, 0
+        verb, outcome = "would send" if dry_run else "sent", Outcome(sent=[], skipped={})
         async for letter in self._letters():
             try:
                 publish = await self._sender.prepare(letter)
-                if not dry_run:
+                if publish is not None and not dry_run:
                     await self._sender.send(publish)
             except RejectedError as error:
                 progress(f"skipped {letter}: {error}")
-                skipped += 1
+                outcome["skipped"][letter.message.seq] = str(error)
                 continue
             progress(f"{verb} {letter}")
             if not dry_run and not keep:
                 await self._delete(letter.message.seq)
-            sent += 1
-            if sent == self._selection.limit:
+            outcome["sent"].append(letter.message.seq)
+            if len(outcome["sent"]) == self._selection.limit:
                 break
-        progress(f"{verb} {sent} message(s)")
-        if skipped:
-            raise CommandError(f"{skipped} message(s) cannot be sent and stay in {name}")
+        progress(f"{verb} {len(outcome['sent'])} message(s)")
+        if skipped := len(outcome["skipped"]):
+            raise CommandError(f"{skipped} message(s) cannot be sent and stay in {name}", result=outcome)
+        return outcome
 
     async def _letters(self) -> AsyncIterator[Letter]:
         selection, end = self._selection, self._stream.state.last_seq
@@ -62,9 +64,7 @@ class Redrive:
                 yield letter
 
     async def _get(self, seq: int, *, next_by_subj: str = "") -> StoredMessage | None:
-        endpoint, body = f"STREAM.MSG.GET.{self._stream.name}", {"seq": seq, "next_by_subj": next_by_subj}
-        response = await self._api.find(_GetResponse, endpoint, body, missing=ErrorCode.MESSAGE_NOT_FOUND)
-        return response.message if response else None
+        return await get_message(self._api, self._stream.name, seq=seq, next_by_subj=next_by_subj)
 
     async def _delete(self, seq: int) -> None:
         try:

@@ -5,17 +5,19 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
-import nats.errors
 
 from services.jetstream_node.schema.config import is_valid_name
 from services.shared.subjects.tokens import matches
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import CommandError
-from services.tools.migrate.api import REQUEST_TIMEOUT_S, ApiError, JetStream, StreamInfo, retry
-from services.tools.redrive.letters import Header, Letter
+from services.tools.connection.client import RequestError
+from services.tools.connection.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
+from services.tools.redrive.letters import Header, Letter, get_message
+from services.tools.redrive.subjects import list_publish_subjects
 
 _HEADERS_BYTES_MAX: Final = 65_535
+_BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
 
 
 class RejectedError(Exception):
@@ -33,23 +35,16 @@ class _PubAck(msgspec.Struct, frozen=True):
     error: _Error | None = None
 
 
-class _HeaderLines(dict[str, str]):
-    """Lets nats-py, which takes a dict and calls `items`, send a header more than once."""
-
-    def __init__(self, lines: list[Header]) -> None:
-        super().__init__(lines)
-        self._lines = lines
-
-    def items(self) -> list[Header]:  # type: ignore[override]
-        return self._lines
-
-
 class Publish(msgspec.Struct, frozen=True, kw_only=True):
-    """A message for `stream`. Unless it `is_deduplicated`, sending it twice stores it twice."""
+    """A message for `stream`, which must store it under `stored_subject` if that is known.
+
+    Unless it `is_deduplicated`, sending it twice stores it twice.
+    """
 
     stream: str
     subject: str
-    headers: list[Header]
+    stored_subject: str | None
+    headers: bytes
     payload: bytes
     is_deduplicated: bool
 
@@ -63,24 +58,37 @@ class Sender:
         self._to_subject = to_subject
         self._origins: dict[str, StreamInfo | None] = {}
 
-    async def prepare(self, letter: Letter) -> Publish:
-        """Build the message. Raise RejectedError unless the origin would keep it."""
+    async def prepare(self, letter: Letter) -> Publish | None:
+        """Build the message, or return None if an interrupted run has stored it.
+
+        Raise RejectedError unless the origin would keep it, for the consumer that failed and without replacing a value.
+        """
         if not letter.has_content:
             raise RejectedError("its content was removed before it was stored")
         message, origin = letter.message, await self._origin(letter.origin)
-        subject = self._to_subject or message.subject
-        await self._check_origin(origin, subject)
-        bytes_max = min(size for size in (self._api.client.max_payload, origin.config["max_msg_size"]) if size > 0)
+        subject, stored_subject = self._choose_subject(letter, origin), self._to_subject or message.subject
+        is_known = self._to_subject is None or not origin.config.get("subject_transform")
+        await self._check_consumers(letter, origin, stored_subject if is_known else None)
+        identity = Header(f"Nats-Msg-Id: redrive {self._source} {message.seq} {message.time.isoformat()}")
+        required = []
+        if origin.name.startswith(_BUCKET_PREFIXES) or origin.config["max_msgs_per_subject"] == 1:
+            last = await get_message(self._api, origin.name, last_by_subj=stored_subject)
+            if last is not None and identity in last.headers:
+                return None
+            if last is None and origin.name.startswith(_BUCKET_PREFIXES) and self._to_subject is None:
+                raise RejectedError("its key has been removed since")
+            if last is not None and last.seq > letter.origin_seq:
+                raise RejectedError(f"it would replace the newer value at sequence {last.seq}")
+            required = [Header(f"Nats-Expected-Last-Subject-Sequence: {last.seq if last else 0}")]
+        bytes_max = min(size for size in (self._api.client.info.max_payload, origin.config["max_msg_size"]) if size > 0)
         room = min(bytes_max - len(message.data), _HEADERS_BYTES_MAX)
-        guards = [
-            Header("Nats-Msg-Id", f"redrive {self._source} {message.seq} {message.time.isoformat()}"),
-            Header("Nats-Expected-Stream", origin.name),
-        ]
+        guards = [identity, Header(f"Nats-Expected-Stream: {origin.name}")]
         for added in (letter.renamed + guards, guards, []):
-            if _encoded_size(headers := letter.headers + added) <= room:
+            if len(headers := _encode(letter.headers + added + required)) <= room:
                 return Publish(
                     stream=origin.name,
                     subject=subject,
+                    stored_subject=stored_subject if is_known else None,
                     headers=headers,
                     payload=message.data,
                     is_deduplicated=bool(added),
@@ -89,45 +97,67 @@ class Sender:
 
     async def _origin(self, name: str) -> StreamInfo:
         if name not in self._origins and name and is_valid_name(name):
-            self._origins[name] = await self._api.find(
-                StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND
-            )
+            self._origins[name] = await self._api.find_stream(name)
         if (origin := self._origins.get(name)) is None:
             raise RejectedError("its origin stream does not exist")
+        if origin.config.get("no_ack"):
+            raise RejectedError(f"{origin.name} does not acknowledge publishes")
         return origin
 
-    async def _check_origin(self, origin: StreamInfo, subject: str) -> None:
-        config = origin.config
-        if not any(matches(pattern, subject) for pattern in config.get("subjects") or ()):
-            raise RejectedError(f"{origin.name} does not listen on {subject!r}; see --to-subject")
-        if config.get("no_ack"):
-            raise RejectedError(f"{origin.name} does not acknowledge publishes")
-        if config["retention"] != "interest":
-            return
-        # After a transform the stored subject is unknown here, and only an unfiltered consumer is certain to match.
-        for consumer in await self._api.consumers(origin.name):
-            filters = consumer.config.get("filter_subjects") or [consumer.config.get("filter_subject") or ">"]
-            if ">" in filters or (
-                not config.get("subject_transform") and any(matches(item, subject) for item in filters)
-            ):
-                return
-        raise RejectedError(f"{origin.name} has interest retention and no consumer that is certain to receive it")
+    def _choose_subject(self, letter: Letter, origin: StreamInfo) -> str:
+        wanted = self._to_subject or letter.message.subject
+        if self._to_subject is None and "\ufffd" in wanted:
+            raise RejectedError("its subject may not be UTF-8, and then cannot be read exactly; see --to-subject")
+        candidates, problem = [wanted], f"{origin.name} does not listen on {wanted!r}"
+        if self._to_subject is None and (transform := origin.config.get("subject_transform")):
+            candidates = list_publish_subjects(
+                wanted, source=transform.get("src") or ">", destination=transform["dest"]
+            )
+            problem = f"no subject is known that the transform of {origin.name} turns into {wanted!r}"
+        for subject in candidates:
+            if any(matches(pattern, subject) for pattern in origin.config.get("subjects") or ()):
+                return subject
+        raise RejectedError(f"{problem}; see --to-subject")
+
+    async def _check_consumers(self, letter: Letter, origin: StreamInfo, subject: str | None) -> None:
+        if origin.config["retention"] == "interest" and not any(
+            _is_certain_to_receive(consumer, subject) for consumer in await self._api.consumers(origin.name)
+        ):
+            raise RejectedError(f"{origin.name} has interest retention and no consumer that is certain to receive it")
+        if self._to_subject is None and is_valid_name(letter.consumer):
+            try:
+                consumer = await self._api.read(ConsumerInfo, f"CONSUMER.INFO.{origin.name}.{letter.consumer}")
+            except ApiError:
+                return  # another consumer may have replaced it, or this user may not see it
+            if not _is_certain_to_receive(consumer, subject):
+                raise RejectedError(f"the filter of {letter.consumer} no longer matches it; see --to-subject")
 
     async def send(self, publish: Publish) -> None:
         """Return once the origin has stored the message. Raise RejectedError, or CommandError if it does not respond."""
-        await retry(lambda: self._send_once(publish))
-
-    async def _send_once(self, publish: Publish) -> None:
-        headers = _HeaderLines(publish.headers) if publish.headers else None
+        seq = await retry(lambda: self._send_once(publish))
         try:
-            reply = await self._api.client.request(publish.subject, publish.payload, REQUEST_TIMEOUT_S, headers=headers)
-            ack = decode_json(reply.data, _PubAck)
-        except nats.errors.BadHeaderError as error:
-            raise RejectedError(str(error)) from None
-        except (nats.errors.Error, InvalidJsonError) as error:
-            text = f"{publish.stream} did not acknowledge a message on {publish.subject!r}: {error}"
-            may_retry = publish.is_deduplicated or isinstance(error, nats.errors.NoRespondersError)
+            stored = await get_message(self._api, publish.stream, seq=seq)
+        except ApiError:
+            return  # this user may not read the origin, so its PubAck has to do
+        if stored is None:
+            return  # a consumer or a limit has removed it already
+        if stored.data != publish.payload or publish.stored_subject not in (None, stored.subject):
+            raise RejectedError(f"{publish.stream} has a different message at sequence {seq}, under {stored.subject!r}")
+
+    async def _send_once(self, publish: Publish) -> int:
+        text = f"{publish.stream} did not acknowledge a message on {publish.subject!r}"
+        try:
+            reply = await self._api.client.request(publish.subject, publish.payload, headers=publish.headers)
+            ack = decode_json(reply.payload, _PubAck)
+        except RequestError as error:
+            if not error.is_transient:
+                raise RejectedError(str(error)) from None
+            may_retry = publish.is_deduplicated or not error.may_have_arrived
+            text = f"{text}: {error}"
             raise (ApiError(text, ErrorCode.UNAVAILABLE) if may_retry else CommandError(text)) from None
+        except InvalidJsonError as error:  # another subscriber of that subject has answered first
+            text = f"{text}: {error}"
+            raise (ApiError(text, ErrorCode.UNAVAILABLE) if publish.is_deduplicated else CommandError(text)) from None
         if ack.error is not None:
             text = f"{publish.stream} rejected it: {ack.error.description}"
             raise (
@@ -137,11 +167,15 @@ class Sender:
             )
         if ack.stream != publish.stream:
             raise RejectedError(f"it was stored in {ack.stream} instead")
+        return ack.seq
 
 
-def _encoded_size(headers: list[Header]) -> int:
-    lines = "".join(f"{name}: {value}\r\n" for name, value in headers)
-    try:
-        return len(f"NATS/1.0\r\n{lines}\r\n".encode()) if headers else 0
-    except UnicodeEncodeError:
-        raise RejectedError("its headers are not UTF-8") from None
+def _is_certain_to_receive(consumer: ConsumerInfo, subject: str | None) -> bool:
+    """If the stored subject is unknown, only an unfiltered consumer is certain to match."""
+    filters = consumer.config.get("filter_subjects") or [consumer.config.get("filter_subject") or ">"]
+    return ">" in filters or (subject is not None and any(matches(item, subject) for item in filters))
+
+
+def _encode(headers: list[Header]) -> bytes:
+    lines = "".join(f"{header.line}\r\n" for header in headers)
+    return f"NATS/1.0\r\n{lines}\r\n".encode(errors="surrogateescape") if headers else b""

@@ -5,21 +5,23 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import CommandError, lock_state_file, run_command
 from services.tools.upgrade.checks import Tolerances
 from services.tools.upgrade.compose import Compose
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.processes import Processes
-from services.tools.upgrade.rollout import Rollout
+from services.tools.upgrade.rollout import Outcome, Rollout
 from services.tools.upgrade.systemd import Systemd
 
 
 def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="rolling-upgrade",
-        description="Replaces the nodes of a cluster one at a time. Run the same command again to resume.",
+    parser = command_parser(
+        "rolling-upgrade",
+        "Replaces the nodes of a cluster one at a time. Run the same command again to resume.",
+        example="rolling-upgrade compose --to natsfleet:next --dry-run",
     )
     parser.add_argument("deployment", choices=("compose", "systemd", "processes"))
     goal = parser.add_mutually_exclusive_group(required=True)
@@ -52,10 +54,11 @@ def main(arguments: list[str]) -> int:
         "--link", default="/opt/natsfleet", help="systemd: the link to the build (default: %(default)s)"
     )
     parser.add_argument("--sudo", action="store_true", help="systemd: run commands through sudo")
+    add_json_option(parser)
     options = parser.parse_args(arguments)
     if options.node and options.deployment == "compose":
         parser.error("compose takes no --node")
-    return run_command(parser.prog, lambda: _run(options))
+    return run_command(parser.prog, lambda: _run(options), as_json=options.json)
 
 
 def _parse_node(text: str) -> Node:
@@ -65,7 +68,7 @@ def _parse_node(text: str) -> Node:
     return Node(handle, url.rstrip("/"))
 
 
-def _run(options: argparse.Namespace) -> None:
+def _run(options: argparse.Namespace) -> Outcome:
     with lock_state_file(options.state):
         journal, nodes = Journal(options.state), options.node or []
         deployment: Deployment
@@ -76,14 +79,13 @@ def _run(options: argparse.Namespace) -> None:
             deployment = systemd = Systemd(options.link, sudo=options.sudo)
             systemd.check_links(nodes)
         else:
-            deployment = Processes(journal.launches)
+            deployment = Processes(journal.launches, journal.save)
         if not nodes or any(len(set(column)) < len(nodes) for column in zip(*nodes, strict=True)):
             raise CommandError("name each node once, with --node or the compose label natsfleet.node")
         tolerances = Tolerances(options.allow_r2_pause, options.allow_memory_loss)
         rollout = Rollout(deployment, nodes, journal, tolerances, timeout_s=options.timeout)
         if options.finalize:
-            rollout.finalize(dry_run=options.dry_run)
-        elif options.rollback:
-            rollout.roll_back(dry_run=options.dry_run)
-        else:
-            rollout.upgrade(options.to, dry_run=options.dry_run)
+            return rollout.finalize(dry_run=options.dry_run)
+        if options.rollback:
+            return rollout.roll_back(dry_run=options.dry_run)
+        return rollout.upgrade(options.to, dry_run=options.dry_run)

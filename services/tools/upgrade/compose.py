@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from services.tools.command import CommandError
 from services.tools.upgrade.deployment import Node, run
+from services.tools.upgrade.identity import fetch_varz, mismatch, parse_varz
 
 NODE_LABEL: Final = "natsfleet.node"
 MONITORING_PORT: Final = 8222
@@ -63,6 +64,13 @@ class Compose:
                 )
         return self._container(node.handle).image
 
+    def check_url(self, node: Node) -> None:
+        """Compare the server behind the published port with the container's, which may be on another Docker host."""
+        url = f"http://127.0.0.1:{MONITORING_PORT}/varz"
+        own = parse_varz(run("docker", "compose", "exec", "-T", node.handle, "natsfleet", "health", url))
+        if own.get("server_id") != (varz := fetch_varz(node))["server_id"]:
+            raise mismatch(node, varz)
+
     def version(self, node: Node, build: str) -> str:
         """Query the version in a temporary container."""
         return run("docker", "run", "--rm", "--entrypoint", "natsfleet", build, "version", "--json")
@@ -91,6 +99,9 @@ class Compose:
             "--force-recreate",
             *self._node_services(node),
         )
+
+    def release(self, node: Node) -> None:
+        """Compose has all that a start needs."""
 
     def exit_report(self, node: Node) -> str:
         """Report exited containers, including those that Docker is restarting."""

@@ -31,6 +31,9 @@ class Deployment(Protocol):
     def current_build(self, node: Node) -> str:
         """Return the node's running build, and check that the node can be replaced."""
 
+    def check_url(self, node: Node) -> None:
+        """Check that the monitoring URL of a running node is its own. Call `current_build` first."""
+
     def version(self, node: Node, build: str) -> str:
         """Return the output of the build's `natsfleet version --json`."""
 
@@ -42,6 +45,9 @@ class Deployment(Protocol):
 
     def start(self, node: Node, build: str) -> None:
         """Start a stopped node with this build."""
+
+    def release(self, node: Node) -> None:
+        """Drop what was kept in order to start the node again, now that it has caught up."""
 
     def exit_report(self, node: Node) -> str:
         """Return an empty string while the node is running, otherwise a pointer to its log."""

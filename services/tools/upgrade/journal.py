@@ -4,24 +4,35 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from services.shared.files.atomic_write import write_atomically
 from services.tools.command import CommandError
 
 
+class Keeper(TypedDict):
+    """An idle process that holds a stopped node's environment. `started` tells it from a later one with its PID."""
+
+    pid: int
+    started: str
+
+
 class Launch(TypedDict):
-    """How a plain process was started. `arguments` follow the executable."""
+    """How a plain process was started. `arguments` follow the executable.
+
+    `environment` may hold secrets, so it is never saved. A later run reads it from the `keeper`.
+    """
 
     build: str
     arguments: list[str]
     environment: dict[str, str]
     directory: str
     log: str
+    keeper: NotRequired[Keeper]
 
 
 class Journal:
-    """Upgrade progress, keyed by node handle. Only the owner can read the file, since environments may hold secrets."""
+    """Upgrade progress, keyed by node handle."""
 
     def __init__(self, path: Path) -> None:
         self._path = path.absolute()
@@ -41,10 +52,11 @@ class Journal:
 
     def save(self) -> None:
         """Replace the state file atomically."""
+        launches = {handle: {**launch, "environment": {}} for handle, launch in self.launches.items()}
         saved = {
             "previous": self.previous,
             "replacing": self.replacing,
             "is_finished": self.is_finished,
-            "launches": {} if self.is_finished else self.launches,
+            "launches": {} if self.is_finished else launches,
         }
         write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

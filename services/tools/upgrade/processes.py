@@ -3,27 +3,38 @@
 from __future__ import annotations
 
 import os
-import select
+import shlex
 import shutil
 import signal
 import subprocess
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.command import CommandError
+from services.tools.probe import probe
 from services.tools.upgrade.deployment import COMMAND_TIMEOUT_S, Node, run
-from services.tools.upgrade.journal import Launch
+from services.tools.upgrade.identity import check_owner, parse_listeners
+from services.tools.upgrade.journal import Keeper, Launch
+
+POLL_S: Final = 0.02
+KEEPER_S: Final = 7 * 24 * 3600
+"""How long the environment of a node whose replacement has failed is kept for the next run."""
+_STARTED_FIELD: Final = 19
 
 
 class Processes:
     """A `Deployment` whose handles are pid files.
 
-    The journal persists `launches`, so a later run can start a stopped node.
+    `save` persists `launches`, so a later run can start a stopped node. Meanwhile an idle process keeps the node's
+    environment, where it is as private as it was in the node.
     """
 
-    def __init__(self, launches: dict[str, Launch]) -> None:
+    def __init__(self, launches: dict[str, Launch], save: Callable[[], None] = lambda: None) -> None:
+        self._save = save
         self._launches = launches
         self._started: dict[Node, subprocess.Popen[bytes]] = {}
 
@@ -38,10 +49,20 @@ class Processes:
         """Return the running executable and record how it was started."""
         if (pid := _read_pid(node)) is None:
             raise CommandError(f"{node.handle} does not name a running server")
+        self.release(node)
         self._launches[node.handle] = _read_launch(
             Path(f"/proc/{pid}"), fallback_log=os.path.abspath(f"{node.handle}.log")
         )
         return self._launches[node.handle]["build"]
+
+    def check_url(self, node: Node) -> None:
+        """Compare the server behind the URL with the process in the pid file."""
+        proc, descriptors = Path(f"/proc/{_read_pid(node)}"), []
+        for link in (proc / "fd").iterdir():
+            with suppress(FileNotFoundError):
+                descriptors.append(os.readlink(link))
+        tables = "".join(path.read_text() for path in (proc / "net").glob("tcp*"))
+        check_owner(node, parse_listeners(tables, descriptors), lambda url: probe(url).text)
 
     def version(self, node: Node, build: str) -> str:
         """Query the executable's version."""
@@ -49,21 +70,28 @@ class Processes:
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` with this shell's NATS variables, falling back to the node's."""
-        launch = self._launches[node.handle]
+        launch = self._launch(node)
         return run(launch["build"], "admin", *arguments, environment=launch["environment"] | dict(os.environ))
 
     def stop(self, node: Node) -> None:
         """Send SIGUSR2 and wait for the process to exit."""
         if (pid := _read_pid(node)) is None:
             return
-        with suppress(ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
-            signal.pidfd_send_signal(process.fileno(), signal.SIGUSR2)
-            if not select.select([process], [], [], COMMAND_TIMEOUT_S)[0]:
+        launch, started = self._launch(node), _read_start_time(pid)
+        if not _is_keeping(launch):
+            launch["keeper"] = _start_keeper(launch["environment"])
+            self._save()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGUSR2)
+        deadline_s = time.monotonic() + COMMAND_TIMEOUT_S
+        while started and _read_start_time(pid) == started:
+            if time.monotonic() > deadline_s:
                 raise CommandError(f"process {pid} is still running {COMMAND_TIMEOUT_S:.0f} s after SIGUSR2")
+            time.sleep(POLL_S)
 
     def start(self, node: Node, build: str) -> None:
         """Start a detached process with the previous arguments, environment, directory and log."""
-        launch = self._launches[node.handle]
+        launch = self._launch(node)
         launch["build"] = build
         with open(launch["log"], "ab") as log:
             self._started[node] = subprocess.Popen(
@@ -75,6 +103,24 @@ class Processes:
                 stderr=log,
                 start_new_session=True,
             )
+
+    def release(self, node: Node) -> None:
+        """End the process that has kept the node's environment."""
+        if (launch := self._launches.get(node.handle)) is not None and _is_keeping(launch):
+            with suppress(ProcessLookupError):
+                os.kill(launch.pop("keeper")["pid"], signal.SIGKILL)
+
+    def _launch(self, node: Node) -> Launch:
+        """Return how the node was started. After an interruption, its environment is in its keeper or in itself."""
+        launch = self._launches[node.handle]
+        if not launch["environment"] and node not in self._started:
+            if (pid := launch["keeper"]["pid"] if _is_keeping(launch) else _read_pid(node)) is None:
+                raise CommandError(
+                    f"the environment of {node.handle} is gone, as after a reboot; start it yourself with "
+                    f"`{shlex.join([launch['build'], *launch['arguments']])}` in {launch['directory']}, then run again"
+                )
+            launch["environment"] = _read_environment(Path(f"/proc/{pid}"))
+        return launch
 
     def exit_report(self, node: Node) -> str:
         """Report the exit of a node launched by `start`."""
@@ -92,12 +138,41 @@ def _read_pid(node: Node) -> int | None:
     return None
 
 
+def _read_start_time(pid: int) -> str:
+    """Return when a process started, or an empty string if it has exited."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+        return "" if fields[0] in "ZX" else fields[_STARTED_FIELD]
+    return ""
+
+
+def _start_keeper(environment: dict[str, str]) -> Keeper:
+    nothing = subprocess.DEVNULL
+    process = subprocess.Popen(
+        [shutil.which("sleep") or "/bin/sleep", str(KEEPER_S)],
+        env=environment,
+        cwd="/",
+        stdin=nothing,
+        stdout=nothing,
+        stderr=nothing,
+        start_new_session=True,
+    )
+    return Keeper(pid=process.pid, started=_read_start_time(process.pid))
+
+
+def _is_keeping(launch: Launch) -> bool:
+    return "keeper" in launch and _read_start_time(launch["keeper"]["pid"]) == launch["keeper"]["started"] != ""
+
+
+def _read_environment(proc: Path) -> dict[str, str]:
+    variables = os.fsdecode((proc / "environ").read_bytes()).split("\0")
+    return {name: value for name, _, value in (variable.partition("=") for variable in variables if variable)}
+
+
 def _read_launch(proc: Path, *, fallback_log: str) -> Launch:
     if proc.stat().st_uid != os.geteuid():
         raise CommandError(f"process {proc.name} belongs to another user; run this command as that user")
-    argv, variables = (
-        os.fsdecode((proc / name).read_bytes()).rstrip("\0").split("\0") for name in ("cmdline", "environ")
-    )
+    argv = os.fsdecode((proc / "cmdline").read_bytes()).rstrip("\0").split("\0")
     index = next((index for index, arg in enumerate(argv) if os.path.basename(arg) in (PRODUCT, SERVER_PROGRAM)), None)
     if index is None:
         raise CommandError(f"process {proc.name} was not started by a {PRODUCT} executable")
@@ -110,7 +185,7 @@ def _read_launch(proc: Path, *, fallback_log: str) -> Launch:
     return Launch(
         build=str((directory / argv[index]).resolve().with_name(PRODUCT)),
         arguments=["server", *arguments] if argv[index].endswith(SERVER_PROGRAM) else arguments,
-        environment={name: value for name, _, value in (variable.partition("=") for variable in variables if variable)},
+        environment=_read_environment(proc),
         directory=str(directory),
         log=str(log) if log.is_file() else fallback_log,
     )

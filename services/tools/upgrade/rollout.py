@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypedDict
 
 from services.tools.command import CommandError, progress
 from services.tools.probe import probe
@@ -19,6 +20,7 @@ from services.tools.upgrade.checks import (
     parse_verdict,
 )
 from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.identity import fetch_varz
 from services.tools.upgrade.journal import Journal
 
 POLL_S: Final = 0.25
@@ -28,6 +30,12 @@ PREFLIGHT_S: Final = 5.0
 
 If the cluster stays unhealthy for longer, the rollout fails before changing anything.
 """
+
+
+class Outcome(TypedDict):
+    """The output of `--json`: the new build of each node that was replaced, or would be in a dry run."""
+
+    replaced: dict[str, str]
 
 
 class Rollout:
@@ -50,27 +58,29 @@ class Rollout:
         self._tolerances = tolerances
         self._timeout_s = timeout_s
 
-    def upgrade(self, build: str, *, dry_run: bool) -> None:
+    def upgrade(self, build: str, *, dry_run: bool) -> Outcome:
         """Upgrade all nodes to `build`."""
         current = self._preflight()
         targets = {node: self._deployment.resolve(node, build) for node in self._nodes}
         if self._journal.is_finished and targets != current:
             self._journal.previous = {node.handle: old_build for node, old_build in current.items()}
-        self._roll(current, targets, dry_run=dry_run)
+        return self._roll(current, targets, dry_run=dry_run)
 
-    def roll_back(self, *, dry_run: bool) -> None:
+    def roll_back(self, *, dry_run: bool) -> Outcome:
         """Return each node to the build that it ran before the last upgrade."""
         previous = self._journal.previous
         if unknown := [node.handle for node in self._nodes if node.handle not in previous]:
             raise CommandError(f"the state file has no earlier build of {', '.join(unknown)}; name one with --to")
-        self._roll(self._preflight(), {node: previous[node.handle] for node in self._nodes}, dry_run=dry_run)
+        return self._roll(self._preflight(), {node: previous[node.handle] for node in self._nodes}, dry_run=dry_run)
 
-    def finalize(self, *, dry_run: bool) -> None:
+    def finalize(self, *, dry_run: bool) -> Outcome:
         """Allow the cluster to write its newest store format."""
         if not self._journal.is_finished:
             raise CommandError("finish or roll back the upgrade before finalizing")
         self._preflight()
+        self._check_admin(self._nodes[0])
         progress("Would finalize the stored format" if dry_run else self._admin(self._nodes[0], "finalize"))
+        return Outcome(replaced={})
 
     def _preflight(self) -> dict[Node, str]:
         """Check health and return each node's build, skipping a node whose replacement was interrupted."""
@@ -80,20 +90,29 @@ class Rollout:
             self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
         for node in nodes:
             current[node] = self._deployment.current_build(node)
+            self._deployment.check_url(node)
         return current
 
-    def _roll(self, current: Mapping[Node, str], targets: Mapping[Node, str], *, dry_run: bool) -> None:
+    def _check_admin(self, node: Node) -> None:
+        """Check the system user, and that it reaches this node instead of a namesake in another cluster."""
+        found = re.search(r"server ID is (\w+)", self._admin(node, "check"))  # release 8623047 prints no ID
+        if found and found[1] != fetch_varz(node)["server_id"]:
+            raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
+
+    def _roll(self, current: Mapping[Node, str], targets: Mapping[Node, str], *, dry_run: bool) -> Outcome:
         pending = [node for node in self._nodes if current.get(node) != targets[node]]
         for node in pending:
             version = self._check_build(node, targets[node])
             progress(f"{node.handle}: {current.get(node, 'interrupted')} -> {targets[node]} ({version})")
             if not self._journal.replacing:
                 self._wait_until_safe(node, PREFLIGHT_S)
-                self._admin(node, "check")
+                self._check_admin(node)
             for stream in _fetch_verdict(node)["would_pause"]:
                 progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
+        outcome = Outcome(replaced={node.handle: targets[node] for node in pending})
         if dry_run:
-            return progress(f"Dry run: {len(pending)} node(s) would be replaced.")
+            progress(f"Dry run: {len(pending)} node(s) would be replaced.")
+            return outcome
         for number, node in enumerate(pending, 1):
             progress(f"[{number}/{len(pending)}] {node.handle}")
             try:
@@ -107,6 +126,7 @@ class Rollout:
         self._journal.is_finished = True
         self._journal.save()
         progress(f"Done: replaced {len(pending)} node(s).")
+        return outcome
 
     def _check_build(self, node: Node, build: str) -> str:
         try:
@@ -144,6 +164,7 @@ class Rollout:
         self._wait("the cluster has not caught up", problem, self._timeout_s)
         journal.replacing = ""
         journal.save()
+        self._deployment.release(node)
         progress("  caught up")
 
     def _wait_until_safe(self, node: Node, timeout_s: float) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Sequence
+from functools import partial
 
 from services.tools.command import CommandError
 from services.tools.upgrade.deployment import Node, run
+from services.tools.upgrade.identity import check_owner, parse_listeners
 
 
 class Systemd:
@@ -43,15 +46,23 @@ class Systemd:
             raise CommandError(f"{link} must be a symbolic link to the build of {node.handle}") from None
         return self.resolve(node, link)
 
+    def check_url(self, node: Node) -> None:
+        """Compare the server behind the URL with the unit's main process."""
+        proc = f"/proc/{self._show(node, 'MainPID')}"
+        tables = self._run(node, "find", f"{proc}/net/", "-maxdepth", "1", "-name", "tcp*", "-exec", "cat", "{}", "+")
+        descriptors = self._run(node, "find", f"{proc}/fd", "-ignore_readdir_race", "-printf", "%l\\n").splitlines()
+        fetch = partial(self._run, node, f"{self._link(node)}/bin/natsfleet", "health")
+        check_owner(node, parse_listeners(tables, descriptors), fetch)
+
     def version(self, node: Node, build: str) -> str:
         """Query the build's version on the node's host."""
         return self._run(node, f"{build}/bin/natsfleet", "version", "--json")
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` with this shell's NATS variables. File paths in them refer to the node's host."""
-        names = (f"NATS_{name}" for name in ("URL", "CREDS", "NKEY", "CA", "CERT", "KEY"))
+        names = (name for name in os.environ if re.fullmatch(r"NATS_\w+", name, re.ASCII))
         # Use stdin, since NATS_URL may hold a password and arguments are visible to other users.
-        script = "".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names if name in os.environ)
+        script = "".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names)
         return self._run(
             node, "sh", stdin=script + shlex.join([f"{self._link(node)}/bin/natsfleet", "admin", *arguments])
         )
@@ -66,6 +77,9 @@ class Systemd:
         if self._show(node, "ActiveState") == "failed":
             self._run(node, "systemctl", "reset-failed", _unit(node))
         self._run(node, "systemctl", "start", _unit(node))
+
+    def release(self, node: Node) -> None:
+        """The unit has all that a start needs."""
 
     def exit_report(self, node: Node) -> str:
         """Report an inactive unit, including one that is waiting to restart."""

@@ -245,3 +245,50 @@ async def test_killed_redrive_resumes(server, js):
         await process.wait()
     await redrive(server)
     assert (await read_payloads(js, "JOBS"), await read_payloads(js, "DEAD")) == (payloads, [])
+
+
+@pytest.mark.parametrize(
+    ("source", "destination", "returns"),
+    [
+        ("JOBS.>", "JOBS.v1.>", True),
+        ("JOBS.*.*", "JOBS.{{partition(3,1)}}.{{wildcard(2)}}.$1", True),
+        ("JOBS.*.*", "JOBS.$1", False),
+    ],
+)
+async def test_redrive_transforms_a_subject_only_once(server, js, source, destination, returns):
+    await create_streams(js, subjects=[source], subject_transform={"src": source, "dest": destination})
+    await js.publish("JOBS.a.b")
+    await respond(js, b"+TERM")
+    await wait_until_moved(js, 1)
+    [letter] = await read_stream(js, "DEAD")
+    await redrive(server, code=0 if returns else 1)
+    assert [message.subject for message in await read_stream(js, "JOBS")] == [letter.subject] * returns
+    assert (await js.state("DEAD"))["messages"] == (not returns)
+
+
+async def test_redrive_changes_no_bytes_that_are_not_utf8(server, js):
+    await create_streams(js)
+    headers = b"NATS/1.0\r\nName: caf\xe9\r\n\r\n"
+    for count, subject in enumerate((b"JOBS.a", b"JOBS.caf\xe9"), 1):
+        await js.client.send(b"HPUB %b %d %d\r\n%b\r\n" % (subject, len(headers), len(headers), headers))
+        await js.wait_for_messages("JOBS", 1)
+        await js.pull("JOBS", "C", 1)
+        await js.client.send(b"PUB %b 5\r\n+TERM\r\n" % (await js.client.next_item()).split()[3])
+        await wait_until_moved(js, count)
+    assert "its subject may not be UTF-8" in await redrive(server, code=1)
+    [message] = await read_stream(js, "JOBS")
+    assert message.subject == "JOBS.a" and message.header.startswith(headers[:-2])
+    assert (await js.state("DEAD"))["messages"] == 1
+
+
+async def test_redrive_replaces_no_newer_value(server, js):
+    await create_streams(js, retention="limits", max_msgs_per_subject=1)
+    for key in ("JOBS.changed", "JOBS.same"):
+        await js.publish(key, b"old")
+        await respond(js, b"+TERM")
+    await js.wait_for_messages("DEAD", 2)
+    await js.publish("JOBS.changed", b"new")
+    await redrive(server, "--keep", code=1)  # as if it had been killed before the delete
+    assert "would replace the newer value" in await redrive(server, code=1)
+    assert (await read_payloads(js, "JOBS"), (await js.state("JOBS"))["last_seq"]) == ([b"new", b"old"], 4)
+    assert [letter.subject for letter in await read_stream(js, "DEAD")] == ["JOBS.changed"]

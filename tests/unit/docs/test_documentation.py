@@ -44,15 +44,24 @@ def test_link_anchors_exist() -> None:
             assert anchor in anchors, f"{page.name} links to {target}#{anchor}"
 
 
-@pytest.mark.parametrize("subcommand", [*TOOLS, "store export"])
+def read_section(heading: str) -> str:
+    return (ROOT / "docs/reference.md").read_text().partition(f"### {heading}\n")[2].partition("\n#")[0]
+
+
+@pytest.mark.parametrize("subcommand", [*TOOLS, "status", "store export"])
 def test_reference_matches_help(subcommand: str) -> None:
     words = subcommand.split()
-    section = (ROOT / "docs/reference.md").read_text().partition(f"### {words[0]}\n")[2].partition("\n#")[0]
+    section = read_section(words[0])
     flag = re.compile(r"--\w+(?:-\w+)*")
     usage = read_help(*words)
-    if subcommand == "migrate":  # the page lists its connection flags once, for the source
-        usage = usage.replace("--to-", "--from-")
-    expected = set(flag.findall(usage)) - {"--help"}
+    assert "example:" in usage and "The exit code is" in usage and "--json" in usage
+    expected = set(flag.findall(usage)) - {"--help", "--json"}
+    if "-inbox-prefix" in usage:  # the page lists the connection flags once, without the side that `migrate` adds
+        shared = set(flag.findall(read_section("Connection options")))
+        sides = ("--from-", "--to-") if subcommand == "migrate" else ("--",)
+        wanted = {side + name[2:] for side in sides for name in shared}
+        assert wanted - expected <= {side + name for side in sides if side != "--" for name in ("server", "no-context")}
+        expected -= wanted
     assert set(flag.findall(section)) == expected
 
 

@@ -6,25 +6,30 @@ Configurations stay plain JSON: they are written back to the source, and a struc
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 import msgspec
-import nats.errors
-from nats.aio.client import Client
 
 from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.untrusted_json import decode_json
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 from services.tools.command import CommandError
+from services.tools.connection.client import Client, RequestError
 
 T = TypeVar("T")
-REQUEST_TIMEOUT_S: Final = 10.0
+FIRST_ANSWER_S: Final = 4.0
+"""A JetStream that has never answered is more likely misnamed than in an election."""
 RETRY_FOR_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.25
 FRAGMENT_OVERHEAD_BYTES: Final = 512
+READER_PREFIX: Final = "natsfleet-migrate-"
+"""Starts the names of the temporary consumers through which a migration reads."""
+_PAUSE_LEVEL: Final = 1
+_ARCHIVE_LEVEL: Final = 5
 
 
 class ApiError(CommandError):
@@ -46,12 +51,18 @@ class StreamState(msgspec.Struct, frozen=True):
     deleted: list[int] = []
 
 
+class _Cluster(msgspec.Struct, frozen=True):
+    name: str = ""
+    raft_group: str = ""
+
+
 class StreamInfo(msgspec.Struct, frozen=True):
     """A stream's configuration and state."""
 
     config: JsonObject
     state: StreamState
     created: str = ""
+    cluster: _Cluster = _Cluster()
 
     @property
     def name(self) -> str:
@@ -65,8 +76,13 @@ class StreamInfo(msgspec.Struct, frozen=True):
 
     @property
     def changes_by_itself(self) -> bool:
-        """Whether messages are added or removed without client activity, through sourcing or expiry."""
-        return self.has_origin or bool(self.config.get("max_age") or self.config.get("allow_msg_ttl"))
+        """Whether messages are added or removed without client activity, through sourcing, expiry or schedules."""
+        return self.has_origin or any(map(self.config.get, ("max_age", "allow_msg_ttl", "allow_msg_schedules")))
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """The metadata of the configuration."""
+        return dict(self.config.get("metadata") or {})
 
 
 class ConsumerInfo(msgspec.Struct, frozen=True):
@@ -94,26 +110,50 @@ class _Page(msgspec.Struct, frozen=True):
     consumers: list[str] | None = None
 
 
+class _ApiInfo(msgspec.Struct, frozen=True):
+    level: int = 0
+
+
+class _AccountInfo(msgspec.Struct, frozen=True):
+    api: _ApiInfo = _ApiInfo()
+    domain: str = ""
+
+
 class JetStream:
     """API client for one account on the source or target. Requests are retried during elections and reconnects."""
 
-    def __init__(self, client: Client, *, side: str, domain: str | None) -> None:
+    def __init__(self, client: Client, *, side: str) -> None:
         self.client = client
         self.side = side
-        self._prefix = f"$JS.{domain}.API." if domain else "$JS.API."
+        self.prefix = client.settings.api_prefix
+        self._account = _AccountInfo()
+        self._has_answered = False
 
-    def is_at_least(self, minor: int) -> bool:
-        """Return whether the server version is 2.`minor` or later."""
-        version = self.client.connected_server_version
-        return (version.major, version.minor) >= (2, minor)
+    @property
+    def can_pause(self) -> bool:
+        """Whether the server with the streams is nats-server 2.11 or later. Call `check_enabled` first."""
+        return self._account.api.level >= _PAUSE_LEVEL
+
+    @property
+    def has_archives(self) -> bool:
+        """Whether its snapshots have the format of nats-server 2.15. Call `check_enabled` first."""
+        return self._account.api.level >= _ARCHIVE_LEVEL
+
+    def may_cross_leafnode(self, stream: StreamInfo) -> bool:
+        """Return whether a stream may be behind a leafnode connection, which a response above `max_payload` closes."""
+        info = self.client.info
+        is_elsewhere = stream.cluster.name not in ("", info.cluster) and bool(stream.cluster.raft_group or info.cluster)
+        return not info.jetstream or info.domain != self._account.domain or is_elsewhere
 
     async def call(self, endpoint: str, body: object = None) -> bytes:
         """Send a request and return the raw response. Raise ApiError on failure."""
-        return await retry(lambda: self._request(endpoint, b"" if body is None else msgspec.json.encode(body)))
+        encoded = b"" if body is None else msgspec.json.encode(body)
+        patience_s = RETRY_FOR_S if self._has_answered else FIRST_ANSWER_S
+        return await retry(lambda: self.request(self.prefix + endpoint, encoded), for_s=patience_s)
 
     async def read(self, kind: type[T], endpoint: str, body: object = None) -> T:
         """Send a request and decode the response as `kind`. Raise ApiError on failure."""
-        return decode_json(await self.call(endpoint, body), kind)
+        return self._decode(await self.call(endpoint, body), kind)
 
     async def find(self, kind: type[T], endpoint: str, body: object = None, *, missing: int) -> T | None:
         """Like `read`, but return None for the error code `missing`."""
@@ -137,55 +177,80 @@ class JetStream:
         """Fetch a stream's info."""
         return await self.read(StreamInfo, f"STREAM.INFO.{name}", {"deleted_details": with_deleted})
 
-    async def consumers(self, stream: str) -> list[ConsumerInfo]:
-        """Fetch a stream's consumers, excluding the internal ones of mirrors and sources."""
+    async def find_stream(self, name: str) -> StreamInfo | None:
+        """Fetch a stream's info, or return None if there is no such stream."""
+        return await self.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
+
+    async def consumers(self, stream: str, *, of_sources: bool = False) -> list[ConsumerInfo]:
+        """Fetch the consumers of a stream's applications, or else the internal ones of mirrors and sources."""
         items = [
             await self.find(ConsumerInfo, f"CONSUMER.INFO.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
             for name in await self.names(f"CONSUMER.NAMES.{stream}")
+            if not name.startswith(READER_PREFIX)
         ]
-        return [info for info in items if info and not info.config.get("direct") and not info.config.get("sourcing")]
+        return [
+            info
+            for info in items
+            if info and bool(info.config.get("direct") or info.config.get("sourcing")) == of_sources
+        ]
+
+    async def delete_consumer(self, stream: str, name: str) -> None:
+        """Delete a consumer if it exists."""
+        await self.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
 
     async def load(self, stream: str, batch: ImportBatch) -> StreamState:
         """Import a batch into a staged stream and return its `messages` and `last_seq`."""
-        encoded, size = msgspec.msgpack.encode(batch), max(self.client.max_payload - FRAGMENT_OVERHEAD_BYTES, 1)
+        encoded, size = msgspec.msgpack.encode(batch), max(self.client.info.max_payload - FRAGMENT_OVERHEAD_BYTES, 1)
 
         async def send() -> bytes:
             for offset in range(0, len(encoded), size):
                 fragment = Fragment(offset, len(encoded), encoded[offset : offset + size])
-                response = await self._request(f"STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
+                response = await self.request(f"{self.prefix}STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
             return response
 
-        return decode_json(await retry(send), StreamState)
+        return self._decode(await retry(send), StreamState)
 
     async def check_import_api(self) -> None:
         """Probe for `STREAM.IMPORT` with a nonexistent stream. Raise CommandError if the server does not support it."""
         await self.check_enabled()
         try:
-            await self._request(f"STREAM.IMPORT.{self.client.new_inbox().rpartition('.')[2]}", b"")
+            await self.request(f"{self.prefix}STREAM.IMPORT.{secrets.token_hex(11)}", b"")
         except ApiError as error:
             if error.err_code != ErrorCode.STREAM_NOT_FOUND:
                 raise CommandError(f"--to must be a natsfleet server that accepts imports ({error})") from None
 
     async def check_enabled(self) -> None:
-        """Raise ApiError, without retrying, if JetStream is not enabled for the account."""
-        await self._request("INFO", b"")
+        """Ask for the release and domain of the server with the streams. Raise ApiError without JetStream."""
+        self._account = await self.read(_AccountInfo, "INFO")
 
-    async def _request(self, endpoint: str, body: bytes) -> bytes:
+    async def request(self, subject: str, body: bytes, *, timeout_s: float = 0) -> bytes:
+        """Send one request to any subject, without retrying. Raise ApiError if it fails or its response is an error."""
+        endpoint = subject.removeprefix(self.prefix)
         try:
-            reply = await self.client.request(self._prefix + endpoint, body, REQUEST_TIMEOUT_S)
-        except nats.errors.Error as error:
+            reply = await self.client.request(subject, body, timeout_s=timeout_s)
+        except RequestError as error:
+            is_first = error.is_transient and not self._has_answered
             raise ApiError(
-                f"JetStream on the {self.side} did not respond to {endpoint}: {error}", ErrorCode.UNAVAILABLE
+                f"JetStream on the {self.side} did not respond to {endpoint}: {error}"
+                + "; check the domain, and that the account has JetStream" * is_first,
+                ErrorCode.UNAVAILABLE if error.is_transient else ErrorCode.BAD_REQUEST,
             ) from None
-        if (api_error := decode_json(reply.data, _Response).error) is not None:
+        self._has_answered = True
+        if reply.payload and (api_error := self._decode(reply.payload, _Response).error) is not None:
             raise ApiError(f"the {self.side} rejected {endpoint}: {api_error.description}", api_error.err_code)
-        return reply.data
+        return reply.payload
+
+    def _decode(self, response: bytes, kind: type[T]) -> T:
+        try:
+            return decode_json(response, kind, bytes_max=BULK_BYTES_MAX)
+        except InvalidJsonError as error:
+            raise CommandError(f"the {self.side} sent a response that is not from JetStream: {error}") from None
 
 
-async def retry(request: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a request while JetStream is unavailable, for up to `RETRY_FOR_S`."""
+async def retry(request: Callable[[], Awaitable[T]], *, for_s: float = RETRY_FOR_S) -> T:
+    """Repeat a request while JetStream is unavailable."""
     clock = asyncio.get_running_loop().time
-    deadline = clock() + RETRY_FOR_S
+    deadline = clock() + for_s
     while True:
         try:
             return await request()

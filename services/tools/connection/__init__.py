@@ -1,0 +1,1 @@
+"""The NATS connection of every operator tool, with the conventions of the `nats` CLI."""

@@ -1,0 +1,114 @@
+"""Runs a migration, its abort or the way back for all accounts."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping
+from typing import Final, TypedDict
+
+from services.tools.command import CommandError, progress
+from services.tools.migrate.cutover import cut_over
+from services.tools.migrate.migration import Migration
+from services.tools.migrate.verify import Verdict
+from services.tools.migrate.way_back import WayBack
+
+CAUGHT_UP_S: Final = 1.0
+"""Catch-up ends when a round takes less than this, or is not clearly faster than the previous one."""
+CONVERGENCE_RATIO: Final = 0.8
+
+
+class Outcome(TypedDict):
+    """The output of `--json`. The only account of a run without `--accounts` has an empty name."""
+
+    phase: str
+    accounts: dict[str, list[Verdict]]
+
+
+async def migrate(migrations: Mapping[str, Migration], *, copy_only: bool, ack_wait_s: float) -> Outcome:
+    """Copy, cut over and verify, resuming where an earlier run stopped."""
+    for migration in migrations.values():
+        await migration.prepare()
+    copying = {account: migration for account, migration in migrations.items() if migration.is_copying}
+    if copy_only and len(copying) < len(migrations):
+        raise CommandError("the cut-over has begun; run again without --copy-only")
+    for migration in copying.values():
+        await migration.plan()
+    _check_sources(migrations)
+    await _copy({account: migration for account, migration in copying.items() if migration.streams})
+    if copy_only:
+        progress("The target is caught up. Run again without --copy-only to cut over.")
+        return Outcome(phase="copied", accounts={})
+    if moves := [migration for migration in migrations.values() if migration.streams and not migration.is_active]:
+        await cut_over(moves, ack_wait_s=ack_wait_s)
+    outcome = Outcome(phase="migrated", accounts={})
+    for account, migration in migrations.items():
+        progress(f"Verifying{_of(account)}")
+        outcome["accounts"][account] = await migration.verify()
+    verdicts = [(account, verdict) for account, each in outcome["accounts"].items() for verdict in each]
+    if failed := [verdict["stream"] + _of(account) for account, verdict in verdicts if verdict["problem"]]:
+        text = f"verification failed for {', '.join(failed)}; the source still has its messages"
+        raise CommandError(text, result=outcome)
+    progress(f"Migrated and verified {len(verdicts)} stream(s).")
+    return outcome
+
+
+def _of(account: str) -> str:
+    return f" in account {account}" if account else ""
+
+
+def _check_sources(migrations: Mapping[str, Migration]) -> None:
+    owners: dict[str, str] = {}
+    for account, migration in migrations.items():
+        for name, record in migration.streams.items():
+            if (other := owners.setdefault(f"{name} {record.created}", account)) != account:
+                raise CommandError(f"the logins of {other} and {account} belong to the same account on the source")
+    if not owners:
+        raise CommandError("the source account has no streams")
+
+
+async def _copy(migrations: Mapping[str, Migration]) -> None:
+    for migration in migrations.values():
+        await migration.stage(check_consumers=True)
+    for account, migration in migrations.items():
+        progress(f"Copying {len(migration.streams)} stream(s){_of(account)}")
+        await migration.copy(is_first=True)
+    previous_s = math.inf
+    while migrations:
+        start_s = time.monotonic()
+        for migration in migrations.values():
+            await migration.plan()
+            await migration.stage(check_consumers=False)
+            await migration.copy(is_first=False)
+        round_s = time.monotonic() - start_s
+        progress(f"Catching up took {round_s:.1f} s")
+        if round_s < CAUGHT_UP_S or round_s > CONVERGENCE_RATIO * previous_s:
+            return
+        previous_s = round_s
+
+
+async def abort(migrations: Mapping[str, Migration]) -> Outcome:
+    """Resume the source and delete the unfinished copies, unless any account's copies may have accepted writes."""
+    for migration in migrations.values():
+        await migration.prepare()
+        migration.check_can_abort()
+    for migration in migrations.values():
+        await migration.abort()
+    progress("Aborted. The source is serving clients again.")
+    return Outcome(phase="aborted", accounts={})
+
+
+async def go_back(ways: Mapping[str, WayBack], *, should_abort: bool, ack_wait_s: float) -> Outcome:
+    """Return to nats-server, or give that up and let natsfleet serve again."""
+    for way in ways.values():
+        await way.prepare()
+        if should_abort:
+            way.check_can_abort()
+    if should_abort:
+        for way in ways.values():
+            await way.unfreeze()
+        progress("Aborted. natsfleet is serving clients again.")
+        return Outcome(phase="aborted", accounts={})
+    await cut_over(list(ways.values()), ack_wait_s=ack_wait_s)
+    progress("Returned to nats-server. The streams on natsfleet stay frozen until you delete them.")
+    return Outcome(phase="returned", accounts={account: way.verdicts for account, way in ways.items()})

@@ -1,0 +1,87 @@
+"""Checks that a monitoring URL belongs to the process or container that an upgrade is about to stop."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+import sys
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple, TypedDict
+
+from services.tools.command import CommandError
+from services.tools.probe import probe
+from services.tools.upgrade.deployment import Node
+
+_LISTENING: Final = "0A"
+_WORD_DIGITS: Final = 8
+
+
+class Varz(TypedDict, total=False):
+    """The fields of `/varz` that identify a server and its monitoring port."""
+
+    server_id: str
+    server_name: str
+    http_port: int
+    https_port: int
+    http_base_path: str
+
+
+class Listener(NamedTuple):
+    """A listening socket. `host` is an address at which it can be reached on its own machine."""
+
+    host: str
+    port: int
+
+
+def fetch_varz(node: Node) -> Varz:
+    """Return the identity of the server behind the node's monitoring URL."""
+    response = probe(f"{node.monitor_url}/varz")
+    if not (varz := parse_varz(response.text)).get("server_id"):
+        raise CommandError(f"{node.monitor_url} is not the monitoring URL of a server: {response.text[:200]}")
+    return varz
+
+
+def parse_varz(text: str) -> Varz:
+    """Return nothing for a text that is no JSON object."""
+    try:
+        varz = json.loads(text)
+    except ValueError:
+        return {}
+    return varz if isinstance(varz, dict) else {}  # type: ignore[return-value]
+
+
+def parse_listeners(tables: str, descriptors: Iterable[str]) -> list[Listener]:
+    """Return a process's listening sockets, from `/proc/PID/net/tcp*` and the targets of the links in `/proc/PID/fd`."""
+    inodes = {found[1] for target in descriptors if (found := re.fullmatch(r"socket:\[(\d+)\]", target))}
+    listeners = []
+    for fields in map(str.split, tables.splitlines()):
+        if len(fields) > 9 and fields[3] == _LISTENING and fields[9] in inodes:
+            digits, _, port = fields[1].partition(":")
+            words = (digits[at : at + _WORD_DIGITS] for at in range(0, len(digits), _WORD_DIGITS))
+            address = ipaddress.ip_address(b"".join(int(word, 16).to_bytes(4, sys.byteorder) for word in words))
+            host = f"[{address}]" if address.version == 6 else str(address)
+            listeners.append(Listener("127.0.0.1" if address.is_unspecified else host, int(port, 16)))
+    return listeners
+
+
+def check_owner(node: Node, listeners: Iterable[Listener], fetch_on_host: Callable[[str], str]) -> None:
+    """Raise CommandError unless the server behind the URL is the one that has these sockets.
+
+    The URL may lead through a proxy, and nodes on other hosts use the same port. So the process's own monitoring port
+    is asked for its server ID, unless that is HTTPS, whose certificate is not valid for a local address.
+    """
+    varz = fetch_varz(node)
+    port = varz.get("http_port") or varz.get("https_port")
+    if (own := next((each for each in listeners if each.port == port), None)) is None:
+        raise mismatch(node, varz)
+    if varz.get("http_port"):
+        path = f"/{varz.get('http_base_path', '').strip('/')}".rstrip("/")
+        if parse_varz(fetch_on_host(f"http://{own.host}:{own.port}{path}/varz")).get("server_id") != varz["server_id"]:
+            raise mismatch(node, varz)
+
+
+def mismatch(node: Node, varz: Varz) -> CommandError:
+    """Return the error for a URL that belongs to another node."""
+    name = varz.get("server_name")
+    return CommandError(f"{node.monitor_url} is the URL of server {name!r}, which is not {node.handle}")
