@@ -112,7 +112,9 @@ fn is_deliverable(message: &Message<'_>) -> bool {
 /// "NAME FILTER" and the origin's sequence, from `Nats-Stream-Source`.
 fn source_of(headers: &[u8]) -> Option<(String, u64)> {
     let (_, value) = fields(headers).find(|(name, _)| *name == b"Nats-Stream-Source")?;
-    let mut tokens = std::str::from_utf8(value).ok()?.split(' ');
+    // The header ends with the original subject, which need not be UTF-8.
+    let value = String::from_utf8_lossy(value);
+    let mut tokens = value.split(' ');
     let (name, seq) = (tokens.next()?, tokens.next()?.parse().ok()?);
     Some((format!("{name} {}", tokens.next().unwrap_or(">")), seq))
 }
@@ -147,6 +149,12 @@ pub fn join(left: &[u8], right: &[u8]) -> [JoinSide; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn source_position_is_found_beside_a_subject_that_is_not_utf8() {
+        let headers = b"NATS/1.0\r\nNats-Stream-Source: S 3 > > caf\xe9\r\n\r\n";
+        assert_eq!(source_of(headers), Some(("S >".to_owned(), 3)));
+    }
 
     #[test]
     fn entries_round_trip() {
