@@ -4,6 +4,7 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
+PREVIOUS_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 # Link-time optimization of the engine. Tests and lint use `off`, which cuts build time by a quarter. Other targets then
@@ -74,22 +75,34 @@ cluster: build ## Build and start the three nodes of docker-compose.yml as plain
 
 wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for the container tests
 
+# The last release, built from the repository's history for the rolling upgrade test of `make faults`.
+.tools/previous/.wheel: | $(VENV)/.builder
+	@mkdir -p $(@D)/source
+	git archive $(PREVIOUS_RELEASE) | tar --extract --touch --directory $(@D)/source
+	. $(BIN)/activate && cd $(@D)/source && CARGO_PROFILE_RELEASE_LTO=off maturin build --release --locked --quiet --out dist
+	@$(PYTHON) -m venv $(@D)
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint $(@D)/source/requirements.lock $(@D)/source/dist/*.whl
+	@rm -rf $(@D)/source/engine/target
+	@touch $@
+
 test: check-test-prerequisites ## Build, then run all checks and tests
 	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
 	.ci/stages
 
-oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server, and compare generated JetStream sequences and topologies with it
+oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server, and run generated JetStream sequences, topologies and migrations with it
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
+	$(BIN)/python -m tests.operations.generated_migrations --count 200
 
-faults: check-test-prerequisites build tools wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes minutes; CYCLES=20 runs longer
+faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes minutes; CYCLES=20 runs longer
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or schedule or test_repair"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/topology -k "lab- or test_lab"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes"
+	$(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations/previous_release.py
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
 

@@ -1,4 +1,7 @@
-"""The image works with the official Helm chart's arguments, configuration style, probes and preStop hook."""
+"""The image works with the official Helm chart's arguments, configuration style, probes and preStop hook.
+
+The test imitates them. It does not render the chart.
+"""
 
 import json
 from contextlib import ExitStack
