@@ -104,7 +104,8 @@ async def test_max_msg_size(js: JetStreamClient) -> None:
 async def test_no_ack_stream(js: JetStreamClient) -> None:
     await js.create_stream("SILENT", no_ack=True)
     await js.expect_no_reply("SILENT.a", b"x")
-    assert (await js.state("SILENT"))["messages"] == 1
+    await js.wait_for_messages("SILENT", 1)  # without a PubAck, nothing tells when the message is committed
+    await js.client.ping_pong()
 
 
 async def test_discard_policies(js: JetStreamClient) -> None:
