@@ -24,6 +24,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 _UPDATE_TAG: Final = 1 << 13
 _UP_TAG: Final = _UPDATE_TAG + 1
 _DONE_TAG: Final = _UPDATE_TAG + 2
+UNANSWERED_MAX: Final = 10_000
+"""Limit on the lookups that are repeated when the resolver connects. The oldest is dropped."""
 
 
 class AccountRelay:
@@ -40,9 +42,11 @@ class AccountRelay:
         self._replies: dict[int, bytes] = {}
         self.options: Options = plan.options
         self.on_lookup_done: Callable[[str], None] = lambda account: None
-        subscriptions = {_DONE_TAG: subjects.ACCOUNT_LOOKUP_DONE}
-        if plan.router_number == 1:
-            subscriptions |= {_UPDATE_TAG: subjects.account_updates(plan.role), _UP_TAG: subjects.RESOLVER_UP}
+        self._unanswered: dict[str, None] = {}
+        self._takes_updates = plan.router_number == 1
+        subscriptions = {_DONE_TAG: subjects.ACCOUNT_LOOKUP_DONE, _UP_TAG: subjects.RESOLVER_UP}
+        if self._takes_updates:
+            subscriptions[_UPDATE_TAG] = subjects.account_updates(plan.role)
         for tag, subject in subscriptions.items():
             engine.subscribe(account=account, subject=subject.encode(), tag=tag)
 
@@ -52,16 +56,23 @@ class AccountRelay:
         self._publish(subjects.ACCOUNTS_SYNC.encode(), msgspec.json.encode(names))
 
     def look_up(self, account: str) -> None:
-        """Request an account that a client is waiting for."""
+        """Request an account that a client is waiting for. If the resolver is not connected, that is repeated later."""
+        self._unanswered[account] = None
+        if len(self._unanswered) > UNANSWERED_MAX:
+            del self._unanswered[next(iter(self._unanswered))]
         self._publish(subjects.ACCOUNT_LOOKUP.encode(), account.encode())
 
     def handle_event(self, event: Delivery) -> bool:
         """Handle a `deliver` event. Return False if it is not from the resolver."""
         tag, reply, body = event.tag, event.reply, event.data
         if tag == _UP_TAG:
-            self.synchronize()
+            if self._takes_updates:
+                self.synchronize()
+            for account in list(self._unanswered):
+                self.look_up(account)
         elif tag == _DONE_TAG:
-            self.on_lookup_done(body.decode(errors="replace"))
+            self._unanswered.pop(account := body.decode(errors="replace"), None)
+            self.on_lookup_done(account)
         elif tag == _UPDATE_TAG and reply:
             self._update(body, reply)
         return _UPDATE_TAG <= int(tag) <= _DONE_TAG

@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
 
 import httpx
 import pytest
@@ -22,8 +23,9 @@ from tests.kit.clusters import cluster_config
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jwts import Issuer, account_jwt, full_resolver_config
+from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, user_jwt
 from tests.kit.ports import free_ports
+from tests.kit.raw_client import raw_client
 from tests.kit.servers import REPOSITORY, Server, ServerKind, expect_start_failure, running_server, start_server
 
 OURS = ServerKind.NATSFLEET
@@ -231,6 +233,20 @@ async def test_separately_started_resolver(fleet: Deployment) -> None:
         fleet.kill("router")
         await eventually(is_unavailable, what="updates to fail without a router")
         assert (await web.get(f"/accounts/{account.public}")).text == revoking
+
+
+async def test_login_waits_for_a_resolver_that_connects_later(fleet: Deployment, tmp_path: Path) -> None:
+    account, port = Issuer("account"), free_ports(1)[0]
+    (directory := tmp_path / "jwts").mkdir()
+    (directory / f"{account.public}.jwt").write_text(account_jwt(account, OPERATOR))
+    link = f'role_link {{ address: "127.0.0.1:{port}", token: "0123456789abcdef" }}'
+    text = config().replace("fleet {", f"fleet {{ {link}\n").replace("$FOLDER/jwt", str(directory))
+    fleet.start_roles(("router",), text)
+    async with raw_client(fleet["router"]) as client:
+        user = Issuer("user")
+        await client.send_connect(verbose=False, jwt=user_jwt(user, account), sig=user.sign(client.info["nonce"]))
+        fleet.start_roles(("resolver",), text)
+        await client.ping_pong()
 
 
 async def test_tls_and_reload(authority: CertificateAuthority) -> None:
