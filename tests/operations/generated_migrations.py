@@ -94,7 +94,7 @@ async def publish(js, dice, name, *, any_subject):
     await js.client.send(line + b"\r\n" + body + b"\r\n")
 
 
-async def fill(js, dice, *, release):
+async def fill(js, dice, *, release, goes_back):
     """Create streams and consumers. A combination that nats-server refuses is drawn again or left out."""
     for name in (f"S{number}" for number in range(dice.randint(1, 3))):
         while "error" in await js.api_unchecked(
@@ -130,7 +130,8 @@ async def fill(js, dice, *, release):
                     await js.request(reply.decode(), b"+ACK")
         # nats-server cannot mirror a stream that limits max_ack_pending.
         if not config.keys() & {"retention", "consumer_limits"} and dice.random() < 0.3:
-            origin = dice.choice(({"mirror": {"name": name}}, {"sources": [{"name": name}]}))
+            mirror, sources = {"mirror": {"name": name}}, {"sources": [{"name": name}]}
+            origin = dice.choice((mirror, mirror if goes_back else sources))  # the way back refuses sources
             await js.api(f"STREAM.CREATE.{name}_COPY", name=f"{name}_COPY", **origin)
             await js.wait_for_messages(f"{name}_COPY", (await js.state(name))["messages"])
 
@@ -207,7 +208,7 @@ async def check(seed):
             flags = ["migrate", "--from", url(source), "--to", url(target), "--ack-wait=0"]
             migrate = Tool(find_natsfleet(), home=Path(text), base_args=flags)
             async with jetstream_client(source) as old, jetstream_client(target) as new:
-                await fill(old, dice, release=release)
+                await fill(old, dice, release=release, goes_back=goes_back)
                 expected = await read(old)
                 if seed % 4 == 0:
                     await run_killed(migrate, dice)

@@ -66,6 +66,12 @@ class WayBack:
                 continue
             if original is not None:
                 _check_replaceable(original, copy=stream)
+            if stream.config.get("sources") and stream.state.messages:
+                raise CommandError(
+                    f"stream {name} has sources, and nats-server would store their messages a second time, because it "
+                    f"takes a restored origin for a new one; back up {name}, delete it on both sides, and create it "
+                    "again after the way back"
+                )
             pending[name] = await freeze.read_original(self.source, stream)
             self._layouts[name] = self._choose_layout(stream, original)
         if self._names and not has_original and not self._settings.streams:
