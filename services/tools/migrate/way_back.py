@@ -15,7 +15,7 @@ from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.shared.process.command_line import ProgressBar
 from services.tools.command import CommandError, progress
-from services.tools.connection.jetstream import JetStream, StreamInfo
+from services.tools.connection.jetstream import READER_PREFIX, JetStream, StreamInfo
 from services.tools.migrate import freeze
 from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot
 from services.tools.migrate.journal import StreamRecord
@@ -109,6 +109,9 @@ class WayBack:
                 raise CommandError(f"verification failed for {name}")
 
     async def _transfer(self, name: str, record: StreamRecord) -> None:
+        for reader in await self.source.names(f"CONSUMER.NAMES.{name}"):
+            if reader.startswith(READER_PREFIX):  # left by a run that was killed while it verified
+                await self.source.delete_consumer(name, reader)
         stream = await self.source.stream(name)
         with tempfile.TemporaryFile() as file:
             record.at_cutover = (await save_snapshot(self.source, stream, file, consumers=True)).state
