@@ -129,7 +129,8 @@ async def fill(js, dice, *, release, goes_back):
                 if reply.startswith(b"$JS.ACK") and await needs_ack(js, name, consumer):
                     await js.request(reply.decode(), b"+ACK")
         # nats-server cannot mirror a stream that limits max_ack_pending.
-        if not config.keys() & {"retention", "consumer_limits"} and dice.random() < 0.3:
+        # A mirror answers the reader's direct gets too, so it must not keep a message that its origin drops.
+        if not config.keys() & {"retention", "consumer_limits"} and dice.random() < 0.3 and "max_msgs" not in config:
             mirror, sources = {"mirror": {"name": name}}, {"sources": [{"name": name}]}
             origin = dice.choice((mirror, mirror if goes_back else sources))  # the way back refuses sources
             await js.api(f"STREAM.CREATE.{name}_COPY", name=f"{name}_COPY", **origin)
