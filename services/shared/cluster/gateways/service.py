@@ -28,7 +28,7 @@ from services.shared.cluster.gateways.remote_clusters import (
 )
 from services.shared.cluster.gateways.transport import GatewayTransport
 from services.shared.cluster.links.accept import accept_links
-from services.shared.cluster.links.backoff import JITTER_S, ErrorReporting, retry_after_s
+from services.shared.cluster.links.backoff import JITTER_S, RETRY_S, ErrorReporting, retry_after_s
 from services.shared.cluster.links.dial import Link, dial
 from services.shared.cluster.links.handshake import (
     Credentials,
@@ -86,6 +86,8 @@ class GatewayService:
         self._reporting = reporting
         self._log = log
         self._disconnected: dict[str, trio.Event] = {}
+        self._dialed_in: dict[str, trio.Event] = {}
+        """Set when a cluster has connected to this server since the last attempt to dial it began."""
         self.on_change: Callable[[], None] = lambda: None
         """Called after a connection is established or closed."""
 
@@ -172,21 +174,30 @@ class GatewayService:
 
         An attempt covers all of its URLs. An implicit gateway is dropped after `connect_retries` attempts, unless it
         has an inbound connection.
+
+        Replies are lost while only the inbound connection exists, so its arrival ends the wait for the next attempt.
         """
-        attempt, connected = 0, False
+        attempt, connected, early_retry_due = 0, False, 0.0
         while True:
             attempt += 1
+            self._dialed_in[name] = trio.Event()
             if await self._try_urls(
                 name, attempt, is_reported=self._reporting.is_due(attempt, connected_before=connected)
             ):
                 attempt, connected = 0, True
                 await self._wait_disconnected(name)
+                self._dialed_in[name] = trio.Event()
             explicit = self.clusters.is_configured(name)
             if not explicit and attempt > self._options.connect_retries and not self.clusters.has_inbound(name):
                 self.clusters.forget(name)
+                del self._dialed_in[name]
                 return
             wait_s = retry_after_s(attempt, backoff=self._options.connect_backoff) if attempt or explicit else 0
-            await trio.sleep(wait_s + random.uniform(0, JITTER_S))
+            with trio.move_on_after(wait_s + random.uniform(0, JITTER_S)):
+                await self._dialed_in[name].wait()
+                # Two clusters that accept and then close each other's connections must not redial without a pause.
+                await trio.sleep_until(early_retry_due)
+                early_retry_due = trio.current_time() + RETRY_S
 
     async def _try_urls(self, name: str, attempt: int, *, is_reported: bool) -> bool:
         """Dial a cluster's URLs in random order, and return whether one has connected."""
@@ -236,6 +247,8 @@ class GatewayService:
         )
         if outbound:
             self._disconnected[established.name] = trio.Event()
+        elif established.name in self._dialed_in:
+            self._dialed_in[established.name].set()
         with Boundary(self._log, "a gateway handshake", on_failure=partial(self._abort, connection.cid)):
             actions = self.clusters.join(connection)
             side = "Outbound gateway connection to" if outbound else "Inbound gateway connection from"
