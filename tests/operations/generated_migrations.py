@@ -7,9 +7,11 @@ Every fourth migration is killed once, half of those lose their state file, and 
 
 import argparse
 import io
+import re
 import sys
 import tempfile
 import traceback
+from base64 import b64decode, b64encode
 from contextlib import redirect_stdout
 from pathlib import Path
 from random import Random
@@ -94,7 +96,7 @@ async def publish(js, dice, name, *, any_subject):
     await js.client.send(line + b"\r\n" + body + b"\r\n")
 
 
-async def fill(js, dice, *, release, goes_back):
+async def fill(js, dice, *, release):
     """Create streams and consumers. A combination that nats-server refuses is drawn again or left out."""
     for name in (f"S{number}" for number in range(dice.randint(1, 3))):
         while "error" in await js.api_unchecked(
@@ -131,8 +133,7 @@ async def fill(js, dice, *, release, goes_back):
         # nats-server cannot mirror a stream that limits max_ack_pending.
         # A mirror answers the reader's direct gets too, so it must not keep a message that its origin drops.
         if not config.keys() & {"retention", "consumer_limits"} and dice.random() < 0.3 and "max_msgs" not in config:
-            mirror, sources = {"mirror": {"name": name}}, {"sources": [{"name": name}]}
-            origin = dice.choice((mirror, mirror if goes_back else sources))  # the way back refuses sources
+            origin = dice.choice(({"mirror": {"name": name}}, {"sources": [{"name": name}]}))
             await js.api(f"STREAM.CREATE.{name}_COPY", name=f"{name}_COPY", **origin)
             await js.wait_for_messages(f"{name}_COPY", (await js.state(name))["messages"])
 
@@ -189,6 +190,15 @@ def compare(actual, expected):
             assert found == wanted, f"{name}:\n{str(found)[:1500]}\nexpected\n{str(wanted)[:1500]}"
 
 
+def without_identities(streams):
+    """The way back drops the sixth field of `Nats-Stream-Source`."""
+    for config, _, _, messages, _ in streams.values():
+        for message in messages if "sources" in config else ():
+            headers = re.sub(rb"(?m)^(Nats-Stream-Source:(?: [^ \r]+){5}) \w+", rb"\1", b64decode(message["hdrs"]))
+            message["hdrs"] = b64encode(headers).decode()
+    return streams
+
+
 async def run_killed(migrate, dice, *flags):
     step = dice.choice(STEPS[2:] if "--back" in flags else STEPS)
     async with migrate.running(*flags) as running:
@@ -209,7 +219,7 @@ async def check(seed):
             flags = ["migrate", "--from", url(source), "--to", url(target), "--ack-wait=0"]
             migrate = Tool(find_natsfleet(), home=Path(text), base_args=flags)
             async with jetstream_client(source) as old, jetstream_client(target) as new:
-                await fill(old, dice, release=release, goes_back=goes_back)
+                await fill(old, dice, release=release)
                 expected = await read(old)
                 if seed % 4 == 0:
                     await run_killed(migrate, dice)
@@ -226,7 +236,7 @@ async def check(seed):
                     if seed % 20 == 0:
                         await run_killed(migrate, dice, "--back")
                     await migrate.run("--back")
-                    compare(await read(old), expected)
+                    compare(await read(old), without_identities(expected))
 
 
 async def wait_for_copy(js):

@@ -3,7 +3,9 @@
 import itertools
 import json
 import os
+import re
 import signal
+from base64 import b64decode, b64encode
 from collections import Counter
 
 import msgspec
@@ -323,20 +325,20 @@ async def test_way_back_keeps_what_was_written_since(originals, fleet, tmp_path)
         await new.publish("$KV.settings.1", b"newer")
         await new.create_stream("LATER")
         await new.publish("LATER.a")
-        assert "stream ALL has sources" in (await migrate.run("--back", fails=True)).text
-        for js, stream in itertools.product((old, new), ("COPY", "ALL")):
-            await js.api(f"STREAM.DELETE.{stream}")
-        await new.api("STREAM.CREATE.MIRROR", name="MIRROR", mirror={"name": "LATER"})
-        await new.wait_for_messages("MIRROR", 1)
-        expected = await contents(new, (await new.api("STREAM.NAMES"))["streams"], recount=True)
+        expected = await contents(new, (*STREAMS, "LATER"), recount=True)
         async with migrate.running("--back", "--ack-wait=0") as killed:
             await eventually(lambda: "Verifying" in killed.text(), within_s=60)
         await migrate.run("--back", "--ack-wait=0")
+        for message in expected["ALL"][2].values():
+            headers, count = re.subn(rb"( > > sealed) \w+", rb"\1", b64decode(message["hdrs"]))
+            message["hdrs"] = b64encode(headers).decode()
+            assert count == 1, "the origin's identity is all that the way back drops"
         assert await contents(old, expected, recount=True) == expected
         assert b"503" in (await new.request("orders.1")).header
         assert sequences(await fetch(old, "ORDERS", "worker", 3)) == [6, 8, 9]
         assert [(await old.publish(subject))["seq"] for subject in ("orders.1", "unused", "LATER.a")] == [11, 1, 2]
-        await old.wait_for_messages("MIRROR", 2)
+        for stream in ("ALL", "COPY"):
+            await old.wait_for_messages(stream, 11)
 
 
 async def test_way_back_replaces_no_stream_of_another_origin(pair):

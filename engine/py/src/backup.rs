@@ -46,8 +46,14 @@ fn join_entries(left: &[u8], right: &[u8]) -> [(usize, Vec<u8>); 2] {
     backup::join(left, right).map(|side| (side.consumed, side.matched))
 }
 
+#[pyfunction]
+fn drop_origin_identities(entries: &[u8]) -> Vec<u8> {
+    backup::drop_origin_identities(entries)
+}
+
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<FileStoreReader>()?;
     module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(drop_origin_identities, module)?)?;
     module.add_function(wrap_pyfunction!(join_entries, module)?)
 }

@@ -6,7 +6,7 @@ Everything here raises ValueError for a file that is corrupt or truncated.
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
@@ -98,6 +98,24 @@ def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
             del buffer[: entry.size]
         _check_entry_size(len(buffer))
     raise ValueError("unexpected EOF")
+
+
+def rewrite_messages(source: IO[bytes], target: IO[bytes], rewrite: Callable[[bytes], bytes]) -> None:
+    """Copy an archive, and pass each batch of its messages through `rewrite`."""
+    plain, session, buffer = io.BufferedReader(_Decompressor(source)), S2Session("s2_fast"), bytearray()
+    target.write(session.compress(plain.read(len(MAGIC))))
+    chunks = iter(partial(plain.read, BATCH_BYTES), b"")
+    while (entry := read_entry(buffer)) is None or (entry.name and not entry.seq):
+        if entry is not None:
+            target.write(session.compress(bytes(buffer[: entry.size])))
+            del buffer[: entry.size]
+        elif chunk := next(chunks, b""):
+            buffer += chunk
+        else:
+            raise ValueError("unexpected EOF")
+    for batch in split_batches(chain([bytes(buffer)], chunks)):
+        target.write(session.compress(rewrite(batch.entries)))
+    target.write(session.compress(END))
 
 
 def split_batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:

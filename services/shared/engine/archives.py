@@ -9,6 +9,7 @@ import msgspec
 from services.shared.engine import _native
 
 FileStoreReader = _native.FileStoreReader
+drop_origin_identities = _native.drop_origin_identities
 
 
 class SequenceRange(NamedTuple):

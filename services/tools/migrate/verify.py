@@ -6,10 +6,11 @@ import asyncio
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
 from services.jetstream_node.backup.reader import Batch
-from services.shared.engine.archives import join, summarize
+from services.shared.engine.archives import drop_origin_identities, join, summarize
 from services.tools.command import progress
 from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
@@ -55,20 +56,25 @@ def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) 
     return Comparison(count, *(digest.hexdigest() for digest in hashes))
 
 
-async def verify(source: JetStream, target: JetStream, name: str, at_cutover: StreamState) -> Verdict:
+async def verify(
+    source: JetStream, target: JetStream, name: str, at_cutover: StreamState, *, is_return: bool = False
+) -> Verdict:
     """Verify a stream and print the result.
 
     The source is read in a way that the copy did not use, or else in two ways, so that a fault of one cannot hide
-    itself. The target is live, so retention may have removed messages since the cut-over.
+    itself. The target is live, so retention may have removed messages since the cut-over. On the way back, a stream
+    with sources is expected without their identities.
     """
     old, new = await source.stream(name), await target.stream(name)
     ways = sorted(list_ways(source, old), key=_PREFERRED_WAYS.index)
-    way, result = await _compare_by(ways, source, target, name, last_seq=at_cutover.last_seq)
+    is_rewritten = is_return and bool(old.config.get("sources"))
+    compare_by = partial(_compare_by, source, target, name, last_seq=at_cutover.last_seq, is_rewritten=is_rewritten)
+    way, result = await compare_by(ways)
     used, problem = [way], _find_problem(result, old, new, at_cutover)
     if not problem and (way is not Way.CONSUMER or source.may_cross_leafnode(old)):
         with suppress(UnreadableError):  # only one way can read this stream, which the output shows
             others = ways[ways.index(way) + 1 :]
-            way, result = await _compare_by(others, source, target, name, last_seq=at_cutover.last_seq)
+            way, result = await compare_by(others)
             used, problem = [*used, way], _find_problem(result, old, new, at_cutover)
     removed = at_cutover.messages - result.messages
     note = f"; {removed} removed since the cut-over" if removed else ""
@@ -81,12 +87,16 @@ def _list(ways: Sequence[Way]) -> str:
     return " and ".join(way.value for way in ways)
 
 
-async def _compare_by(ways: Sequence[Way], source: JetStream, target: JetStream, name: str, *, last_seq: int) -> _Pass:
+async def _compare_by(
+    source: JetStream, target: JetStream, name: str, ways: Sequence[Way], *, last_seq: int, is_rewritten: bool
+) -> _Pass:
     async with (
         download_messages(source, await source.stream(name), ways=ways) as old,
         download_messages(target, await target.stream(name)) as new,
     ):
-        return _Pass(old.way, await asyncio.to_thread(compare, old.batches, new.batches, last_seq=last_seq))
+        rewritten = (batch._replace(entries=drop_origin_identities(batch.entries)) for batch in old.batches)
+        expected = rewritten if is_rewritten else old.batches
+        return _Pass(old.way, await asyncio.to_thread(compare, expected, new.batches, last_seq=last_seq))
 
 
 def _find_problem(result: Comparison, old: StreamInfo, new: StreamInfo, at_cutover: StreamState) -> str:

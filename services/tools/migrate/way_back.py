@@ -5,14 +5,17 @@ Each frozen original is replaced by a restore of its frozen copy. The markers on
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 from collections.abc import Mapping
 from typing import IO, Final
 
 import msgspec
 
+from services.jetstream_node.backup.reader import rewrite_messages
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.engine.archives import drop_origin_identities
 from services.shared.process.command_line import ProgressBar
 from services.tools.command import CommandError, progress
 from services.tools.connection.jetstream import READER_PREFIX, JetStream, StreamInfo
@@ -66,12 +69,6 @@ class WayBack:
                 continue
             if original is not None:
                 _check_replaceable(original, copy=stream)
-            if stream.config.get("sources") and stream.state.messages:
-                raise CommandError(
-                    f"stream {name} has sources, and nats-server would store their messages a second time, because it "
-                    f"takes a restored origin for a new one; back up {name}, delete it on both sides, and create it "
-                    "again after the way back"
-                )
             pending[name] = await freeze.read_original(self.source, stream)
             self._layouts[name] = self._choose_layout(stream, original)
         if self._names and not has_original and not self._settings.streams:
@@ -104,7 +101,8 @@ class WayBack:
             await self._transfer(name, record)
         progress("Verifying")
         for name, record in self.pending.items():
-            self.verdicts.append(verdict := await verify(self.source, self._original, name, record.at_cutover))
+            verdict = await verify(self.source, self._original, name, record.at_cutover, is_return=True)
+            self.verdicts.append(verdict)
             if verdict["problem"]:
                 raise CommandError(f"verification failed for {name}")
 
@@ -113,8 +111,13 @@ class WayBack:
             if reader.startswith(READER_PREFIX):  # left by a run that was killed while it verified
                 await self.source.delete_consumer(name, reader)
         stream = await self.source.stream(name)
-        with tempfile.TemporaryFile() as file:
-            record.at_cutover = (await save_snapshot(self.source, stream, file, consumers=True)).state
+        with tempfile.TemporaryFile() as saved, tempfile.TemporaryFile() as rewritten:
+            record.at_cutover = (await save_snapshot(self.source, stream, saved, consumers=True)).state
+            file = saved
+            if stream.config.get("sources"):
+                # nats-server identifies an origin by its creation time, which a restore renews. With the old identity
+                # it would take the origin for a new one, and store its messages a second time.
+                await asyncio.to_thread(rewrite_messages, saved, file := rewritten, drop_origin_identities)
             # The restored stream is frozen too, and a later attempt may replace it like the original.
             target = str(self.source.client.servers)
             marker = freeze.build_cutover_marker(record, target=target, copy=stream, is_verified=True)

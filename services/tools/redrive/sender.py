@@ -10,7 +10,7 @@ from services.jetstream_node.schema.config import is_valid_name
 from services.shared.subjects.tokens import matches
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import CommandError
+from services.tools.command import CommandError, progress
 from services.tools.connection.client import RequestError
 from services.tools.connection.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
 from services.tools.redrive.letters import Header, Letter, get_message
@@ -57,6 +57,7 @@ class Sender:
         self._source = source
         self._to_subject = to_subject
         self._origins: dict[str, StreamInfo | None] = {}
+        self._unreadable: set[str] = set()
 
     async def prepare(self, letter: Letter) -> Publish | None:
         """Build the message, or return None if an interrupted run has stored it.
@@ -137,8 +138,11 @@ class Sender:
         seq = await retry(lambda: self._send_once(publish))
         try:
             stored = await get_message(self._api, publish.stream, seq=seq)
-        except ApiError:
-            return  # this user may not read the origin, so its PubAck has to do
+        except ApiError as error:
+            if publish.stream not in self._unreadable:
+                self._unreadable.add(publish.stream)
+                progress(f"warning: only the acks of {publish.stream} confirm what it stores, because of this: {error}")
+            return
         if stored is None:
             return  # a consumer or a limit has removed it already
         if stored.data != publish.payload or publish.stored_subject not in (None, stored.subject):

@@ -18,6 +18,8 @@ use crate::store::Message;
 
 const SEQUENCE_MAX: u64 = 1 << 62;
 const SUBJECT_BYTES_MAX: usize = 32 << 10;
+/// `Nats-Stream-Source` has the stream, the sequence, the filters, the destinations and the subject, then the identity.
+const FIELDS_BEFORE_IDENTITY: usize = 5;
 
 fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -119,6 +121,24 @@ fn source_of(headers: &[u8]) -> Option<(String, u64)> {
     Some((format!("{name} {}", tokens.next().unwrap_or(">")), seq))
 }
 
+/// Copies the complete messages at the front of a buffer, without the origin's identity in `Nats-Stream-Source`.
+pub fn drop_origin_identities(entries: &[u8]) -> Vec<u8> {
+    let (mut out, mut rest, mut headers) = (Vec::with_capacity(entries.len()), entries, Vec::new());
+    while let Some((message, following)) = next_message(rest) {
+        headers.clear();
+        for line in message.headers.split_inclusive(|&byte| byte == b'\n') {
+            let mut spaces = line.iter().enumerate().filter(|(_, byte)| **byte == b' ');
+            match line.starts_with(b"Nats-Stream-Source: ").then(|| spaces.nth(FIELDS_BEFORE_IDENTITY)).flatten() {
+                Some((end, _)) => headers.extend(line.iter().take(end).chain(b"\r\n")),
+                None => headers.extend_from_slice(line),
+            }
+        }
+        push_entry(&mut out, &Message { headers: &headers, ..message });
+        rest = following;
+    }
+    out
+}
+
 /// One side of a merge join.
 #[derive(Debug, Default)]
 pub struct JoinSide {
@@ -154,6 +174,22 @@ mod tests {
     fn source_position_is_found_beside_a_subject_that_is_not_utf8() {
         let headers = b"NATS/1.0\r\nNats-Stream-Source: S 3 > > caf\xe9\r\n\r\n";
         assert_eq!(source_of(headers), Some(("S >".to_owned(), 3)));
+    }
+
+    #[test]
+    fn only_the_origins_identity_is_dropped() {
+        let entry = |source: &str| {
+            let headers = format!("NATS/1.0\r\nA: 1 2 3 4 5 6\r\nNats-Stream-Source: {source}\r\nB: 2\r\n\r\n");
+            let mut out = Vec::new();
+            push_entry(
+                &mut out,
+                &Message { seq: 1, time_ns: 2, subject: b"a", headers: headers.as_bytes(), payload: b"x" },
+            );
+            out
+        };
+        for (before, after) in [("S 3 > > a id", "S 3 > > a"), ("S 3 > > a", "S 3 > > a"), ("S 3", "S 3")] {
+            assert_eq!(drop_origin_identities(&entry(before)), entry(after));
+        }
     }
 
     #[test]
