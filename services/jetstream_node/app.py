@@ -10,6 +10,7 @@ import trio
 from services.jetstream_node.resources import open_resources
 from services.jetstream_node.service import JetStreamService
 from services.jetstream_node.standby import run_standby
+from services.jetstream_node.storage.directory import describe_denied_access
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.files.directory_lock import DirectoryLockedError
@@ -42,6 +43,8 @@ def run(plan: RolePlan) -> int:
         return 0
     except (OSError, ValueError, CorruptFileError, DirectoryLockedError) as error:
         text = f"Can't start JetStream: {error}"
+        if isinstance(error, PermissionError) and (path := error.filename or plan.options.store_dir):
+            text = f"{text}. {describe_denied_access(path)}"
         if channel is not None:
             channel.send(Failed(text=text))
         else:

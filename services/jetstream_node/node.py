@@ -32,7 +32,7 @@ from services.jetstream_node.wiring import Api, Core
 from services.jetstream_node.worker_events import WorkerEvents
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.events import Delivery
-from services.shared.engine.operations import SetBatchLimits, SetCatchUpLimit
+from services.shared.engine.operations import SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
 from services.shared.engine.streams import META, PACKET
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
@@ -192,6 +192,8 @@ class JetStreamNode:
         core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
         core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
         core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
+        core.store.operate_nowait(SetMemoryLimits(None if is_configured else budget.streams, budget.cache))
         core.store.operate_nowait(SetBatchLimits(core.settings.options.limits.batch))
         core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
 

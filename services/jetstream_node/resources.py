@@ -9,11 +9,14 @@ from typing import Final
 
 from msgspec import Struct
 
+from services.jetstream_node.memory_budget import MemoryBudget, divide_memory
 from services.jetstream_node.meta.meta_identity import new_meta_id
 from services.jetstream_node.storage.directory import (
+    DIRECTORY,
     check_foreign_streams,
     lock_store,
     lock_temporary_store,
+    temporary_store_dir,
     usable_bytes,
 )
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
@@ -51,6 +54,7 @@ class NodeResources(Struct, frozen=True, kw_only=True):
     random_bytes: Callable[[int], bytes]
     memory_bytes: int
     file_bytes: int
+    memory_budget: MemoryBudget
     lock_fd: int
 
 
@@ -71,11 +75,13 @@ def open_resources(
     settings = options.jetstream
     assert settings is not None, "this role requires JetStream to be enabled"
     if options.store_dir:
+        # Check before locking, which would write a file among nats-server's.
+        check_foreign_streams(os.path.join(options.store_dir, DIRECTORY), is_configured=True, report=log.error)
         directory, lock_fd = lock_store(options.store_dir, name=options.server_name)
     else:
         log.warn("Temporary storage directory used, data could be lost on system reboot")
-        directory, lock_fd = lock_temporary_store(os.path.join(temp_dir, "nats"), name=options.server_name)
-    check_foreign_streams(directory, is_configured=bool(options.store_dir), report=log.error)
+        directory, lock_fd = lock_temporary_store(temporary_store_dir(temp_dir), name=options.server_name)
+        check_foreign_streams(directory, is_configured=False, report=log.error)
     disk_bytes = usable_bytes(directory)
     numbers = AccountNumbers()
     # "routes" makes the engine advertise its subscriptions. Its only peer is the router.
@@ -96,6 +102,7 @@ def open_resources(
         log.error(f"JetStream: {manifest} is missing and is written again; other lost files may go unnoticed")
     if not clustered:
         node_file.make_standalone(new_meta_id(random_bytes))
+    memory_budget = divide_memory(options, memory_bytes=host_memory_bytes)
     worker = StreamWorker(
         engine,
         directory=directory,
@@ -104,7 +111,8 @@ def open_resources(
         system_account=numbers.number(system or SYSTEM_ACCOUNT),
         raft_prefix=cluster_subjects(options, node_file).raft_prefix,
         backlog_limits=BacklogLimits(
-            bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None
+            bytes_max=settings.max_buffered_bytes or memory_budget.backlog,
+            messages_max=settings.max_buffered_messages or None,
         ),
         keys=keys.for_engine(),
     )
@@ -120,6 +128,7 @@ def open_resources(
         random_bytes=random_bytes,
         memory_bytes=int(host_memory_bytes * DEFAULT_LIMIT_FRACTION),
         file_bytes=int(disk_bytes * DEFAULT_LIMIT_FRACTION),
+        memory_budget=memory_budget,
         lock_fd=lock_fd,
     )
 

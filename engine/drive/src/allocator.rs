@@ -121,6 +121,16 @@ pub(crate) fn release_unused() -> Option<Duration> {
     })
 }
 
+/// Returns the system allocator's free pages to the kernel. glibc keeps those that lie between allocations, and does not
+/// use them for very large ones.
+pub(crate) fn trim() {
+    // SAFETY: the call has no preconditions.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 // SAFETY: every block comes from `System`, with the layout that `block_layout` derives from the caller's if there is
 // one, and otherwise with the caller's. The former is at least as large and as aligned. A cached block has no owner.
 unsafe impl GlobalAlloc for CachingAllocator {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import os
 import shutil
+import stat
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -40,6 +41,11 @@ def lock_store(store_dir: str, *, name: str) -> LockedDirectory:
     return LockedDirectory(path, lock_directory(path, holder=name, timeout_s=LOCK_TIMEOUT_S))
 
 
+def temporary_store_dir(temp_dir: str) -> str:
+    """Return the `store_dir` of a server that has none."""
+    return os.path.join(temp_dir, "nats")
+
+
 def lock_temporary_store(store_dir: str, *, name: str) -> LockedDirectory:
     """Lock the first unused directory, for a server without a `store_dir`."""
     default = path = os.path.join(store_dir, DIRECTORY)
@@ -59,12 +65,25 @@ def check_foreign_streams(directory: str, *, is_configured: bool, report: Callab
         return
     text = (
         f"{directory} holds {len(foreign)} stream(s) in nats-server's format, which natsfleet cannot read. "
-        "Run `nats account backup` against nats-server, start natsfleet on an empty store_dir, "
-        "and run `nats account restore`"
+        "Start nats-server on it and natsfleet on an empty store_dir, then run `natsfleet migrate --from URL --to URL`, "
+        "or `nats account backup` and `nats account restore`"
     )
     if is_configured and not glob.glob(f"{STREAMS}/*/state.*", root_dir=directory):
         raise ValueError(text)
     report(text)
+
+
+def describe_denied_access(path: str) -> str:
+    """Explain why this user cannot write `path`, which need not exist, and how to change that."""
+    path = os.path.abspath(path)
+    while not os.path.exists(path):  # also false below a directory that this user cannot enter
+        path = os.path.dirname(path)
+    status, user = os.stat(path), os.geteuid()
+    return (
+        f"{path} has the owner {status.st_uid} and the mode {stat.S_IMODE(status.st_mode):o}, so the server, which runs "
+        f"as user {user}, cannot write its store. Either give the store to that user with `chown -R {user}`, or use "
+        "the container image's target start-as-root. If nats-server wrote the store, use `natsfleet migrate` instead"
+    )
 
 
 def usable_bytes(directory: str) -> int:

@@ -14,13 +14,18 @@ UNLIMITED_SUBSCRIPTIONS: Final = (1 << 32) - 1
 DEFAULT_ENGINE_THREADS_MAX: Final = 2
 
 
+def default_pending_bytes(memory_bytes: int) -> int:
+    """Return the limit on all outbound buffers of a node without `pending_bytes_max`."""
+    return memory_bytes // 4
+
+
 def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
     """Build the engine's limits. By default, outbound buffers may use a quarter of `memory_bytes`.
 
     A node's routers share that budget. A fifth is reserved for overhead: fragmentation, in-flight copies and records of
     closed connections.
     """
-    pending_total = (options.fleet.pending_bytes_max or memory_bytes // 4) // options.fleet.routers
+    pending_total = (options.fleet.pending_bytes_max or default_pending_bytes(memory_bytes)) // options.fleet.routers
     return {
         "control_line_max": options.max_control_line_bytes,
         "pending_max": options.max_pending_bytes,

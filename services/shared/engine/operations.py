@@ -75,6 +75,13 @@ class SetCatchUpLimit(Operation, frozen=True):
     max_bytes: int
 
 
+class SetMemoryLimits(Operation, frozen=True):
+    """Limit what memory streams take with their indexes, unless that is None, and the freed buffers kept for reuse."""
+
+    streams_bytes: int | None
+    cache_bytes: int
+
+
 class StreamUsage(msgspec.Struct, frozen=True, kw_only=True):
     """The size of one replica of a stream, and the quota that it counts against."""
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from services.jetstream_node.memory_budget import MemoryBudget
 from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.resources import NodeResources
 from services.jetstream_node.role_exit import RoleExit
@@ -104,6 +105,7 @@ class Node:
         views = SimpleNamespace(is_subscribed=lambda account, subject: True)
         engine: Any = SimpleNamespace(publish=self._publish, views=views, hold_commands=lambda hold: None)
         resources = NodeResources(
+            memory_budget=MemoryBudget(streams=1 << 30, backlog=1 << 20, cache=0),
             log=log,
             engine=engine,
             worker=worker,

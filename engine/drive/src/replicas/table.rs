@@ -12,7 +12,7 @@ use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::stream::{
-    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Stream, CLOCK_STEP_NS,
+    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Storage, Stream, CLOCK_STEP_NS,
 };
 use serde_json::Value;
 
@@ -22,6 +22,7 @@ use crate::exchange::events::{unavailable, Event, EventQueue};
 use crate::exchange::Exchange;
 use crate::replicas::batch_quota::BatchQuota;
 use crate::replicas::buffer_pool::BufferPool;
+use crate::replicas::memory_budget::MemoryBudget;
 use crate::replicas::quotas::{Quotas, StreamUsage};
 use crate::replicas::replica::Replica;
 use crate::storage::block_files::StreamFiles;
@@ -35,6 +36,7 @@ pub(crate) struct Replicas {
     by_group: HashMap<u32, Replica>,
     effects: Effects,
     quotas: Quotas,
+    memory: MemoryBudget,
     /// The request that waits for the next change in `quotas`.
     usage_request: Option<u64>,
     batch_quota: BatchQuota,
@@ -75,6 +77,7 @@ impl Replicas {
             by_group: HashMap::new(),
             effects: Effects::default(),
             quotas: Quotas::default(),
+            memory: MemoryBudget::default(),
             usage_request: None,
             batch_quota: BatchQuota::default(),
             buffer_pool: BufferPool::default(),
@@ -120,11 +123,16 @@ impl Replicas {
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
         self.quotas.record_usage(group, None, false);
+        self.memory.record(group, 0);
         self.report_usage();
         self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
             self.events.fail_requests(replica.take_pending_commands());
         }
+    }
+
+    pub(crate) fn memory_budget(&mut self) -> &mut MemoryBudget {
+        &mut self.memory
     }
 
     pub(crate) fn quotas(&self) -> &Quotas {
@@ -221,6 +229,9 @@ impl Replicas {
                 Some(StreamUsage { account, replicas, storage, bytes, consumers }),
                 replica.is_leader(),
             );
+            if storage == Storage::Memory {
+                self.memory.record(group, replica.stream().footprint_bytes());
+            }
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.stream().needs_repair() {
                 self.repairing.insert(group);
@@ -337,6 +348,11 @@ impl Replicas {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
         if !replica.is_leader() {
             return self.events.respond(request_id, Err(unavailable()));
+        }
+        if replica.stream().config().storage == Storage::Memory {
+            if let Some(error) = self.memory.check(entries.len() as u64, |text| self.events.warn(text)) {
+                return self.events.respond(request_id, Err(error));
+            }
         }
         let taken = replica.stream_mut().restore_messages(entries, &mut self.effects);
         self.process_effects(group);

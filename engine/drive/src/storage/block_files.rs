@@ -502,6 +502,13 @@ impl BlockStorage for StreamFiles {
         }
     }
 
+    fn resident_bytes(&self) -> u64 {
+        match self {
+            Self::Memory(files) => files.resident_bytes(),
+            Self::Disk(_) => 0,
+        }
+    }
+
     fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
         match self {
             Self::Memory(files) => files.prefetch(name, range),

@@ -10,6 +10,9 @@ use natsfleet_core::collections::hash::{seeded_state, SeededState};
 
 use crate::encoding::binary::{push_string, Reader};
 
+/// Room for this many IDs is kept after they have expired.
+const KEPT_ENTRIES: usize = 4096;
+
 #[derive(Debug, Clone, Copy)]
 struct DedupeEntry {
     time_ns: i64,
@@ -65,6 +68,16 @@ impl Dedupe {
         self.table.insert_unique(hash.hash_one(id), number, |&other| hash.hash_one(id_of(entries, bytes, base, other)));
     }
 
+    /// Returns the memory that the IDs and their index take.
+    pub(super) fn footprint_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<DedupeEntry>() + self.bytes.capacity() + self.table.allocation_size()
+    }
+
+    /// Returns when the oldest ID was stored, if there are enough for their expiry to free memory.
+    pub(super) fn oldest_of_many_ns(&self) -> Option<i64> {
+        self.entries.front().filter(|_| self.entries.capacity() > KEPT_ENTRIES).map(|entry| entry.time_ns)
+    }
+
     /// Shifts timestamps after the clock was stepped back, so that IDs keep their age.
     pub(super) fn shift_back(&mut self, by_ns: i64) {
         self.entries.iter_mut().for_each(|entry| entry.time_ns = entry.time_ns.saturating_sub(by_ns));
@@ -86,6 +99,17 @@ impl Dedupe {
                 self.dropped = end;
             }
         }
+        if self.entries.capacity() > KEPT_ENTRIES.max(self.entries.len() * 4) {
+            self.shrink();
+        }
+    }
+
+    #[cold]
+    fn shrink(&mut self) {
+        self.entries.shrink_to(self.entries.len() * 2);
+        self.bytes.shrink_to(self.bytes.len() * 2);
+        let (entries, bytes, base, hash) = (&self.entries, &self.bytes, (self.expired, self.dropped), &self.hash);
+        self.table.shrink_to(entries.len() * 2, |&number| hash.hash_one(id_of(entries, bytes, base, number)));
     }
 
     pub(super) fn save(&self, out: &mut Vec<u8>) {

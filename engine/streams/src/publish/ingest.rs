@@ -164,6 +164,17 @@ impl Ingest {
         self.dedupe.expire_until(ctx.time_ns.saturating_sub(ctx.config.duplicate_window));
     }
 
+    /// Returns when a stream without new entries must expire its IDs. It may be refusing messages for the memory they take.
+    pub(crate) fn expiry_due_ns(&self, window_ns: i64) -> Option<i64> {
+        const IDLE_NS: i64 = 1_000_000_000;
+        self.dedupe.oldest_of_many_ns().map(|time_ns| time_ns.saturating_add(window_ns).saturating_add(IDLE_NS))
+    }
+
+    /// Returns the memory that the duplicate window takes.
+    pub(crate) fn footprint_bytes(&self) -> u64 {
+        self.dedupe.footprint_bytes() as u64
+    }
+
     pub(crate) fn on_clock_step(&mut self, step: ClockStep) {
         self.dedupe.shift_back(step.by_ns);
     }

@@ -122,12 +122,17 @@ pub trait BlockStorage {
     fn resident(&self, _name: FileName) -> Option<&[u8]> {
         None
     }
+    /// Returns the total length of the files that are in memory.
+    fn resident_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// Files in memory: for memory streams, tests and simulations.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryBlocks {
     files: BTreeMap<FileName, Vec<u8>>,
+    bytes: usize,
 }
 
 impl BlockStorage for MemoryBlocks {
@@ -138,6 +143,7 @@ impl BlockStorage for MemoryBlocks {
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let file = self.files.entry(name).or_default();
         let offset = offset as usize;
+        self.bytes += (offset + bytes.len()).saturating_sub(file.len());
         if offset == file.len() {
             file.extend_from_slice(bytes);
             return Ok(());
@@ -162,12 +168,13 @@ impl BlockStorage for MemoryBlocks {
     }
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
-        self.files.insert(name, bytes.to_vec());
+        self.bytes += bytes.len();
+        self.bytes -= self.files.insert(name, bytes.to_vec()).map_or(0, |old| old.len());
         Ok(())
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
-        self.files.remove(&name);
+        self.bytes -= self.files.remove(&name).map_or(0, |old| old.len());
         Ok(())
     }
 
@@ -177,6 +184,10 @@ impl BlockStorage for MemoryBlocks {
 
     fn resident(&self, name: FileName) -> Option<&[u8]> {
         self.files.get(&name).map(Vec::as_slice)
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        self.bytes as u64
     }
 }
 

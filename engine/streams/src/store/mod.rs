@@ -16,6 +16,7 @@ mod damage;
 mod export;
 mod files;
 mod filter;
+mod footprint;
 mod invariants;
 mod lookup;
 mod prefetch;
@@ -117,6 +118,8 @@ pub struct Store<B: BlockStorage> {
     is_checkpointing: bool,
     /// Exports in progress. No file is deleted while there is one.
     exports: u32,
+    /// The bytes of removed messages that the last compaction of a memory stream could not free.
+    dead_bytes_kept: u64,
     write_error: Option<StorageError>,
     damage: Damage,
     /// Records that replace unreadable ones and are not in their block yet, by sequence.
@@ -149,6 +152,7 @@ impl<B: BlockStorage> Store<B> {
             checkpointed_seq: 0,
             is_checkpointing: false,
             exports: 0,
+            dead_bytes_kept: 0,
             write_error: None,
             damage: Damage::default(),
             copies: BTreeMap::new(),

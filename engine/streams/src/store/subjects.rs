@@ -42,11 +42,18 @@ pub(super) struct Subjects {
     free: Vec<SubjectId>,
     released: Vec<SubjectId>,
     hash: SeededState,
+    /// What the names in `list` take on the heap.
+    name_bytes: usize,
     /// Incremented when IDs are recycled.
     pub(super) epoch: u64,
 }
 
 const RECYCLE_MIN: usize = 1024;
+
+/// Returns the size of a name's allocation, with the system allocator's header and rounding.
+fn allocated_bytes(name: &[u8]) -> usize {
+    (name.len() + 8).next_multiple_of(16).max(32)
+}
 
 impl Subjects {
     pub(super) fn new(seed: u64) -> Self {
@@ -56,6 +63,7 @@ impl Subjects {
             free: Vec::new(),
             released: Vec::new(),
             hash: seeded_state(seed),
+            name_bytes: 0,
             epoch: 0,
         }
     }
@@ -66,6 +74,7 @@ impl Subjects {
         subjects.ids.reserve(names.len(), |&(short_hash, _)| table_hash(short_hash));
         subjects.list = names.into_iter().map(|name| Subject { name, ..Subject::default() }).collect();
         for (id, subject) in subjects.list.iter().enumerate() {
+            subjects.name_bytes += allocated_bytes(&subject.name);
             if subject.name.is_empty() {
                 subjects.free.push(id as SubjectId);
                 continue;
@@ -106,10 +115,11 @@ impl Subjects {
             self.epoch += 1;
         }
         let subject = Subject { name: name.into(), ..Subject::default() };
+        self.name_bytes += allocated_bytes(name);
         let id = match self.free.pop() {
             Some(id) => {
                 if let Some(slot) = self.list.get_mut(id as usize) {
-                    *slot = subject;
+                    self.name_bytes -= allocated_bytes(&std::mem::replace(slot, subject).name);
                 }
                 id
             }
@@ -157,11 +167,18 @@ impl Subjects {
         &self.list
     }
 
+    /// Returns the memory that the table takes.
+    pub(super) fn footprint_bytes(&self) -> usize {
+        let spare_ids = self.free.capacity() + self.released.capacity();
+        self.name_bytes
+            + self.list.capacity() * size_of::<Subject>()
+            + spare_ids * size_of::<SubjectId>()
+            + self.ids.allocation_size()
+    }
+
+    /// Removes all subjects and frees their memory.
     pub(super) fn clear(&mut self) {
-        self.ids.clear();
-        self.list.clear();
-        self.free.clear();
-        self.released.clear();
+        (self.ids, self.list, self.free, self.released, self.name_bytes) = Default::default();
         self.epoch += 1;
     }
 }

@@ -64,6 +64,10 @@ impl Tail {
         }
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Returns the block offset up to which data is flushed.
     pub(super) fn written_to(&self) -> u64 {
         self.start + self.written as u64

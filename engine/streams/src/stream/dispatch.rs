@@ -176,8 +176,9 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns when the next expiry needs a time record.
     fn expiry_due_ns(&mut self) -> Option<i64> {
-        let expiry_ns =
-            self.contents.expiry_due_ns(self.env.config()).into_iter().chain(self.publisher.due_ns()).min()?;
+        let config = self.env.config();
+        let others = [self.publisher.due_ns(), self.ingest.expiry_due_ns(config.duplicate_window)];
+        let expiry_ns = self.contents.expiry_due_ns(config).into_iter().chain(others.into_iter().flatten()).min()?;
         Some(self.leader.time_record_due_ns(expiry_ns))
     }
 }

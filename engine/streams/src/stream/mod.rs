@@ -166,6 +166,14 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().totals().bytes
     }
 
+    /// Estimates the memory that a memory stream takes. It is 0 for a file stream.
+    pub fn footprint_bytes(&self) -> u64 {
+        match self.config().storage {
+            Storage::Memory => self.contents.store().footprint_bytes() + self.ingest.footprint_bytes(),
+            Storage::File => 0,
+        }
+    }
+
     /// Returns the current configuration.
     pub fn config(&self) -> &StreamConfig {
         self.env.config()

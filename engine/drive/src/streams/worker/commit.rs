@@ -7,7 +7,6 @@ use natsfleet_streams::entry;
 use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
 use serde_json::json;
 
-use crate::allocator;
 use crate::exchange::events::{unavailable, Event};
 use crate::replication::status;
 use crate::storage::wal::{describe_corruption, META};
@@ -15,13 +14,10 @@ use crate::streams::worker::StreamWorker;
 
 /// The worker blocks on a write that takes longer. Its heartbeats then stop, and other nodes take over its groups.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// Freed buffers kept for reuse: several times the batches that can be in memory under back-pressure.
-const CACHED_BYTES_MAX: usize = 192 << 20;
 
 impl StreamWorker {
     /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
     pub(super) fn start_wal_thread(&mut self) {
-        allocator::enable_cache(CACHED_BYTES_MAX);
         let exchange = Arc::clone(&self.exchange);
         if let Err(error) = self.raft.files().start_thread(move || exchange.wake_worker()) {
             self.events.warn(format!("the WAL thread could not be started, so streams wait for each fsync: {error}"));

@@ -22,7 +22,7 @@ use natsfleet_core::role_link::trace::TRACED_PUBLISH;
 use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
-use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind};
+use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
 
 use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
 use crate::clock::Clock;
@@ -196,6 +196,9 @@ impl StreamWorker {
         while self.state == State::Running {
             let timeout = self.timeout().into_iter().chain(crate::allocator::release_unused()).min();
             self.run_once(timeout);
+            if self.replicas.memory_budget().take_shrunk() {
+                crate::allocator::trim();
+            }
         }
         if self.state == State::Stopping {
             self.close();
@@ -336,8 +339,12 @@ impl StreamWorker {
         let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
         let fault = fault.or(stall.map(|cause| cause.to_string()));
         let (account, config) = (replica.stream().setup().account, replica.stream().config());
-        let rejection = self.replicas.quotas().check(account, config.num_replicas, config.storage, bytes);
-        if rejection.is_some() || replica.is_in_memory() {
+        let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
+        let mut rejection = self.replicas.quotas().check(account, config.num_replicas, storage, bytes);
+        if rejection.is_none() && storage == Storage::Memory {
+            rejection = self.replicas.memory_budget().check(bytes, |text| self.events.warn(text));
+        }
+        if rejection.is_some() || bypasses_wal {
             return rejection;
         }
         let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);

@@ -220,6 +220,17 @@ fn duplicate_within_window_gets_original_sequence() {
 }
 
 #[test]
+fn idle_stream_frees_the_memory_of_expired_ids() {
+    let mut harness = Harness::new(json!({"storage": "memory", "max_msgs": 1}));
+    (0..5000).for_each(|id| _ = harness.publish_with("a.b", &[&format!("Nats-Msg-Id: {id}")], ""));
+    let before = harness.stream.footprint_bytes();
+    assert_eq!(harness.stream.next_due_ns(), Some(harness.now_ns + 121 * SECOND));
+    harness.advance(121 * SECOND);
+    assert!(before - harness.stream.footprint_bytes() > 5000 * 40);
+    assert_eq!(harness.stream.next_due_ns(), None);
+}
+
+#[test]
 fn publish_headers_are_validated_at_apply_time() {
     let mut harness = Harness::new(json!({}));
     for (headers, want) in [
