@@ -75,12 +75,13 @@ def load_options(
         check=lambda loaded: check(loaded.options),
     )
     loaded: LoadedConfig = load(allowed=allowed_fallbacks)
-    if CLIENT_TOKEN in loaded.fallbacks and not _demands_credentials(loaded.options):
+    if CLIENT_TOKEN in loaded.fallbacks and not demands_credentials(loaded.options):
         loaded = load(allowed=loaded.fallbacks - {CLIENT_TOKEN})  # Its error must stop the node, or the port is open.
     return loaded
 
 
-def _demands_credentials(options: Options) -> bool:
+def demands_credentials(options: Options) -> bool:
+    """Return whether the `authorization` block or an operator keeps out a client without credentials."""
     authorization = options.authorization
     has_users = bool(authorization.token or authorization.user or authorization.users)
     return (has_users or options.operators.enabled) and not options.no_auth_user

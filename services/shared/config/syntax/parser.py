@@ -26,6 +26,7 @@ _ENVIRONMENT_KEY: Final = "pk"
 _TRUE: Final = frozenset(("true", "on", "yes"))
 _EXACT_FLOAT_MAX: Final = 2**53
 _STARTS_LIKE_JSON = re.compile(r'[ \t\r\n]*\{[ \t\r\n]*"')
+_VARIABLE_REFERENCE = re.compile(r"\$\{?[A-Z_][A-Z0-9_]*\}?")
 _JSON_ESCAPE = re.compile(r"\\(?:u[0-9a-fA-F]{4}|/)")
 
 # nats-server reads a null as the text "null". For these keys, reading it as unset instead would admit more clients or
@@ -251,6 +252,8 @@ class _Parser:
             if found is not None:
                 found.referenced = True
                 return Value(found.data, at=at, size=found.size)
+        if self._frames[-1].key.lower() in _LOGIN_SECRETS and name in self._session.environ:
+            return Value(self._secret_from_environment(token), at=at)
         try:
             found = self._from_environment(name)
         except ConfigError as error:
@@ -261,19 +264,40 @@ class _Parser:
             raise ParseError(f"variable reference for '{name}' on line {token.line} can not be found")
         return Value(found.data, at=at, size=found.size)
 
+    def _secret_from_environment(self, token: Token) -> str:
+        """Read a token or password as a string of this syntax if it is one, and otherwise as it is written."""
+        name, text = token.text, self._session.environ[token.text]
+        try:
+            parsed = self._parse_environment(name, text)
+        except ConfigError:
+            parsed = {}
+        value = parsed.get(_ENVIRONMENT_KEY)
+        secret = value.data if value is not None and isinstance(value.data, str) and len(parsed) == 1 else text
+        what = self._frames[-1].key.lower()
+        rest = text.strip().removeprefix(secret).lstrip() if secret and text.strip().startswith(secret) else ""
+        if rest.startswith(("#", "//")):
+            self._warn(token, f"the variable {name} ends with a comment, which is not part of the {what}")
+        elif rest:
+            secret = text  # a character such as `;` would have ended the string
+        if not secret:
+            self._warn(token, f"the variable {name} is empty, so this {what} protects nothing")
+        elif secret == text and _VARIABLE_REFERENCE.fullmatch(text):
+            self._warn(token, f"the variable {name} seems to name another that is not set; that name is the {what}")
+        return secret
+
     def _from_environment(self, name: str) -> Value | None:
+        text = self._session.environ.get(name)
+        return None if text is None else self._parse_environment(name, text).get(_ENVIRONMENT_KEY)
+
+    def _parse_environment(self, name: str, text: str) -> ConfigMap:
         resolving = self._session.resolving
         if name in resolving:
             raise ParseError(f"variable reference cycle for '{name}'")
-        text = self._session.environ.get(name)
-        if text is None:
-            return None
         resolving.add(name)
         try:
-            parsed = _Parser(file=f"${name}", session=self._session).run(f"{_ENVIRONMENT_KEY}={text}")
+            return _Parser(file=f"${name}", session=self._session).run(f"{_ENVIRONMENT_KEY}={text}")
         finally:
             resolving.discard(name)
-        return parsed.get(_ENVIRONMENT_KEY)
 
     def _include(self, token: Token) -> None:
         try:
