@@ -14,7 +14,7 @@ BIN := $(VENV)/bin
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE up cluster wheel build test oracle faults fuzz lint tools bench lock clean help check-prerequisites check-test-prerequisites
+.PHONY: FORCE up cluster wheel build test test-docker test-pythons oracle faults fuzz lint tools bench lock clean help check-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -89,7 +89,13 @@ test: check-test-prerequisites ## Build, then run all checks and tests
 	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
 	.ci/stages
 
-oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server, and run generated JetStream sequences, topologies and migrations with it
+test-docker: build tools wheel ## Run the container tests on this host's Docker engine instead of the stand-in. Needs root, and ports 4222 to 8225 free
+	$(BIN)/python -m pytest -q --docker -o faulthandler_timeout=0 $(addprefix tests/operations/test_,$(addsuffix .py,image compose compose_upgrade helm memory_limit))
+
+test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
+	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
+
+oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, topologies and migrations with it
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
@@ -101,7 +107,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Che
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/topology -k "lab- or test_lab"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes or any_step or memory_streams_are_full"
 	$(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations/previous_release.py
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000

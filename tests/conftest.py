@@ -29,6 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default="both",
         help="server to test: real (nats-server), ours (natsfleet) or both (default)",
     )
+    parser.addoption("--docker", action="store_true", help="run containers on a Docker engine instead of the stand-in")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

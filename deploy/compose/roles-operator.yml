@@ -10,7 +10,7 @@ services:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n1}
     network_mode: service:n1
-    depends_on: [n1]
+    depends_on: {n1: {condition: service_started, restart: true}}
     entrypoint: [natsfleet, resolver]
   n2-router: *operator
   n2-jetstream: *operator
@@ -19,7 +19,7 @@ services:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n2}
     network_mode: service:n2
-    depends_on: [n2]
+    depends_on: {n2: {condition: service_started, restart: true}}
     entrypoint: [natsfleet, resolver]
   n3-router: *operator
   n3-jetstream: *operator
@@ -28,5 +28,5 @@ services:
     <<: *operator
     extends: {file: deploy/compose/nodes.yml, service: n3}
     network_mode: service:n3
-    depends_on: [n3]
+    depends_on: {n3: {condition: service_started, restart: true}}
     entrypoint: [natsfleet, resolver]

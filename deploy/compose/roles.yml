@@ -2,18 +2,20 @@
 # n1 to n3 only hold a node's network namespace and ports, so that each role can restart without the others.
 x-network: &network
   entrypoint: [sh, -c, "trap 'exit 0' USR2; sleep infinity & wait", sh]
+# A restart of the holder replaces the namespace. Compose then restarts the roles; after `docker restart` they exit by themselves.
+x-holder: &holder {condition: service_started, restart: true}
 x-n1: &n1
   extends: {file: deploy/compose/nodes.yml, service: n1}
   network_mode: service:n1
-  depends_on: [n1]
+  depends_on: {n1: *holder}
 x-n2: &n2
   extends: {file: deploy/compose/nodes.yml, service: n2}
   network_mode: service:n2
-  depends_on: [n2]
+  depends_on: {n2: *holder}
 x-n3: &n3
   extends: {file: deploy/compose/nodes.yml, service: n3}
   network_mode: service:n3
-  depends_on: [n3]
+  depends_on: {n3: *holder}
 
 services:
   n1: *network

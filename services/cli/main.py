@@ -41,6 +41,7 @@ Usage: natsfleet COMMAND [FLAGS]
   migrate --from URL --to URL
                     move streams and consumers from a running nats-server, or back
   redrive STREAM    send the dead letters in STREAM back to their origins
+  container [FLAGS] prepare the image's container, then run `server`
   version [--json]  print version information
 
 Every command has --help. FLAGS are the same as for nats-server; see `natsfleet server --help`.
@@ -69,6 +70,10 @@ def main(arguments: list[str] | None = None) -> int:
             return _run(flags, program=PRODUCT, role="", with_defaults=True)
         case role if role in ROLES:
             return _run(flags, program=PRODUCT, role=role)
+        case "container":
+            from services.cli.container.app import start_container
+
+            return start_container(flags)
         case "status":
             from services.cli.status import print_status
 

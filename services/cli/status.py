@@ -15,6 +15,9 @@ from msgspec import Struct
 from services.shared.process.command_line import add_json_option, command_parser, print_json
 from services.supervisor.node.plan import UP_DATA_DIR
 from services.supervisor.status.readiness import (
+    LINK,
+    LINKED_PREFIX,
+    SHARED_MEMORY_DIR,
     SUPERVISOR,
     ReadinessRecord,
     is_alive,
@@ -82,13 +85,21 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
         nargs="*",
         help="a node's data_dir (default: ./data, the nodes of `make cluster`, and those without a data_dir)",
     )
+    parser.add_argument("--all", action="store_true", help="show every running node, whatever its data_dir is")
     add_json_option(parser)
     options = parser.parse_args(arguments)
-    paths = [os.path.join(data_dir, "run") for data_dir in options.directories] or _find_run_dirs(temp_dir)
+    paths = [os.path.join(data_dir, "run") for data_dir in options.directories]
+    if options.all:
+        found = (path for parent in (temp_dir, SHARED_MEMORY_DIR) for path in _find_temp_run_dirs(parent))
+        paths += [os.path.realpath(os.path.join(path, LINK)) if _is_linked(path) else path for path in found]
+    elif not paths:
+        paths = _find_run_dirs(temp_dir)
+    paths = list(dict.fromkeys(paths))
     statuses = [_read_status(path) for path in paths]
     problem = "" if all(status.is_up for status in statuses) else "not all roles are ready"
     if not paths:
-        problem = f"no node is running in ./{UP_DATA_DIR} or without a data directory"
+        where = "" if options.all else f" in ./{UP_DATA_DIR} or without a data directory"
+        problem = f"no node is running{where}"
     if options.json:
         print_json({"nodes": [status.summary for status in statuses]}, error=problem)
     else:
@@ -107,7 +118,12 @@ def _find_run_dirs(temp_dir: str) -> list[str]:
     default = os.path.join(UP_DATA_DIR, "run")
     cluster = sorted(glob.glob(os.path.join(UP_DATA_DIR, "cluster", "*", "run")))
     is_cluster_running = any(_read_status(path).summary["pid"] for path in cluster)
-    return [default] * bool(read_records(default)) + cluster * is_cluster_running + _find_temp_run_dirs(temp_dir)
+    temporary = [path for path in _find_temp_run_dirs(temp_dir) if not _is_linked(path)]
+    return [default] * bool(read_records(default)) + cluster * is_cluster_running + temporary
+
+
+def _is_linked(path: str) -> bool:
+    return os.path.basename(path).startswith(LINKED_PREFIX)
 
 
 def _find_temp_run_dirs(temp_dir: str) -> list[str]:

@@ -159,14 +159,22 @@ def _log_traceback(log: LogWriter) -> None:
 
 
 def _open_run_dir(options: Options, log: LogWriter) -> RunDir | None:
-    from services.supervisor.status.readiness import RunDir, create_temp_run_dir, remove_stale_run_dirs
+    from services.supervisor.status import readiness
 
     temp_dir = os.environ.get("TMPDIR", DEFAULT_TEMP_DIR)
+    if os.path.isdir(temp_dir) and not os.access(temp_dir, os.W_OK):
+        temp_dir = readiness.SHARED_MEMORY_DIR
     try:
-        if options.fleet.data_dir:
-            return RunDir(os.path.join(options.fleet.data_dir, "run"))
-        remove_stale_run_dirs(temp_dir)
-        return RunDir(*create_temp_run_dir(temp_dir, pid=os.getpid()))
+        if not options.fleet.data_dir:
+            readiness.remove_stale_run_dirs(temp_dir)
+            return readiness.RunDir(*readiness.create_temp_run_dir(temp_dir, pid=os.getpid()))
+        run_dir = readiness.RunDir(os.path.join(options.fleet.data_dir, "run"))
     except OSError as error:
         log.write("WRN", f"Cannot create the directory for readiness records: {error}")
         return None
+    try:
+        readiness.remove_stale_run_dirs(temp_dir)
+        run_dir.link_from(temp_dir, pid=os.getpid())
+    except OSError as error:
+        log.write("WRN", f"`natsfleet status --all` will not find this node: {error}")
+    return run_dir

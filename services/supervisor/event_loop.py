@@ -31,6 +31,7 @@ from services.shared.process.control import (
 )
 from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from services.shared.process.signal_pipe import SignalPipe
+from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
 from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
@@ -81,6 +82,7 @@ class SupervisorLoop:
         self._specs = {spec.name: spec for spec in node.plan.roles}
         self._has_router = any(spec.number for spec in node.plan.roles)
         self._restarts = RestartSchedule()
+        self._network = NetworkWatch() if node.is_separate else None
         self._finished: set[str] = set()
         self._enter_phase(Phase.SERVING)
         self._ready_logged = False
@@ -128,6 +130,8 @@ class SupervisorLoop:
         timers += [process.kill_at_ns for process in self._running.values()]
         if self._shutdown is not None:
             timers.append(self._shutdown.next_deadline_ns(frozenset(self._running)))
+        elif self._network is not None:
+            timers.append(self._network.due_ns)
         deadlines = [at_ns for at_ns in timers if at_ns is not None]
         if not deadlines:
             return None
@@ -149,11 +153,27 @@ class SupervisorLoop:
                 process.kill_at_ns = None
                 process.kill()
         self._reloads.poll(now_ns)
+        if self._shutdown is None and self._network is not None and now_ns >= self._network.due_ns:
+            self._check_network(self._network, now_ns)
         if self._shutdown is not None:
             self._step_shutdown(self._shutdown, now_ns)
             return
         for name, incarnation in self._restarts.pop_due(now_ns).items():
             self._restart(name, incarnation)
+
+    def _check_network(self, network: NetworkWatch, now_ns: int) -> None:
+        from services.shared.net.interfaces import hosts_by_interface  # lazy: only needed for a separate role
+
+        try:
+            is_lost = network.is_lost(hosts_by_interface(), now_ns=now_ns)
+        except OSError as error:  # a sandbox may forbid netlink sockets
+            self._log.write("WRN", f"Cannot list the network interfaces, so their loss will not be noticed: {error}")
+            self._network = None
+            return
+        if is_lost:
+            self._log.write("FTL", "All network interfaces are gone; exiting, so that a restart joins the new network")
+            self._exit_code = EXIT_FAILED
+            self._begin_shutdown()
 
     # Signals
 

@@ -45,11 +45,21 @@ class NetworkNamespaces:
             f"addr add {self._gateway} dev {self._prefix}",
             f"link set {self._prefix} up",
         )
-        for node, address in self._nodes.items():
-            namespace = self.namespace(node)
-            run_ip(f"netns add {namespace}", f"link add {namespace} type veth peer name eth0 netns {namespace}")
-            run_ip(f"link set {namespace} master {self._prefix} up")
-            run_ip(f"addr add {address}/24 dev eth0", "link set eth0 up", "link set lo up", netns=namespace)
+        for node in self._nodes:
+            self._attach(node)
+
+    def _attach(self, node: str) -> None:
+        namespace = self.namespace(node)
+        run_ip(f"netns add {namespace}", f"link add {namespace} type veth peer name eth0 netns {namespace}")
+        run_ip(f"link set {namespace} master {self._prefix} up")
+        run_ip(f"addr add {self.address(node)}/24 dev eth0", "link set eth0 up", "link set lo up", netns=namespace)
+
+    def replace(self, node: str) -> None:
+        """Move a node's address to a new namespace. Processes in the old one are left with only loopback."""
+        run_ip(
+            f"link del {self.namespace(node)}", f"netns del {self.namespace(node)}", f"neigh flush dev {self._prefix}"
+        )
+        self._attach(node)
 
     def remove(self) -> None:
         """Delete the namespaces and the bridge."""

@@ -5,7 +5,8 @@ import pytest
 from tests.kit.deployments import deployment
 from tests.kit.network_namespaces import private_network
 from tests.kit.servers import ServerKind
-from tests.operations.containers import ComposeProject
+from tests.operations.emulated_compose import EmulatedCompose
+from tests.operations.real_compose import RealCompose
 
 
 @pytest.fixture
@@ -15,8 +16,12 @@ def host():
 
 
 @pytest.fixture
-def project(host, tmp_path):
-    with ComposeProject(tmp_path) as compose:
+def project(request, tmp_path):
+    """A compose project on the stand-in for Docker, or with `--docker` on a real engine."""
+    has_engine = request.config.getoption("--docker")
+    if not has_engine:
+        request.getfixturevalue("host")
+    with (RealCompose if has_engine else EmulatedCompose)(tmp_path) as compose:
         yield compose
 
 

@@ -1,272 +1,164 @@
-"""Runs the output of `docker-compose config` without a Docker engine.
+"""A container without a Docker engine.
 
-Each container has its own network, mount and pid namespaces, a root that it cannot write, and the Dockerfile's user,
-entry point and files. The installed wheel stands in for the image's Python.
+It has its own network, mount and pid namespaces, and a memory cgroup if its service has a limit. It runs with its image's
+files, user, entry point, command and health check. Capabilities are not dropped.
 """
 
-import json
 import os
-import re
-import select
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
-from functools import partial
-from graphlib import TopologicalSorter
+from contextlib import suppress
 from pathlib import Path
 
 from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.eventually import eventually_blocking
-from tests.kit.network_namespaces import network_namespaces
 from tests.kit.servers import REPOSITORY
-from tests.kit.tools import find_tool
-from tests.operations.host import INSTALLED, installed_build, run, tcp_server
+from tests.operations.host import INSTALLED
+from tests.operations.image import USER_ID
 
-RUNTIME_STAGE = (REPOSITORY / "deploy/Dockerfile").read_text().replace("\\\n", "").rpartition("\nFROM ")[2]
 TOOLS = REPOSITORY / ".tools/bin"
 
 
-def instruction(name):
-    return re.findall(rf"(?m)^{name} (.*)", RUNTIME_STAGE)
-
-
-[USER] = instruction("USER")
-
-
-def compose_config(*overrides, profiles=(), **environment):
-    files = [f"--file={name}" for name in ("docker-compose.yml", *(f"deploy/compose/{item}.yml" for item in overrides))]
-    flags = [*files, "--env-file=/dev/null", *(f"--profile={name}" for name in profiles)]
-    return json.loads(
-        run(find_tool("docker-compose"), *flags, "config", "--format=json", cwd=REPOSITORY, **environment)
-    )
-
-
 class Container:
-    def __init__(self, service, image, *, root, namespace, hosts, volume):
-        self.service, self.image, self.log = service, image, root.with_suffix(".log")
-        self.environment = [
-            f"{name}={value.replace('$$', '$')}" for name, value in service.get("environment", {}).items()
-        ]
-        self._env = [
-            "env",
-            "-i",
-            f"PATH={image}/bin:{TOOLS}:/usr/local/bin:/usr/bin:/bin",
-            "HOME=/tmp",
-            *self.environment,
-        ]
-        self._copy_files(root, hosts)
-        shared = {"/usr", "/bin", "/lib", "/lib64", sys.base_prefix, INSTALLED, TOOLS, image}
-        mounts = [["-t", "proc", "proc", "/proc"], ["--bind", "/dev", "/dev"]]
+    """`volume` returns the host's directory for a mount of the service. `hosts` is the content of /etc/hosts."""
+
+    def __init__(self, service, image, *, root, hosts, volume):
+        self.service, self.image, self._root, self._volume = service, image, root, volume
+        self._log, self._cgroup, self.process = root.with_suffix(".log"), None, None
+        user, _, group = service.get("user", image.user).partition(":")
+        self._ids = user, group or (user if user == str(USER_ID) else "0")
+        # As in Docker, another entry point also drops the image's command.
+        self.command = service.get("command") or ([] if service.get("entrypoint") else image.command("CMD"))
+        variables = service.get("environment", {}).items()
+        self.environment = [*image.all("ENV"), *(f"{name}={value.replace('$$', '$')}" for name, value in variables)]
+        self._env = ["env", "-i", f"PATH=/usr/local/bin:/usr/bin:/bin:{TOOLS}", "HOME=/tmp", *self.environment]
+        shutil.rmtree(root, ignore_errors=True)
+        self._log.write_text("")
+        root.mkdir()
+        image.unpack(root)
+        (root / "etc/hosts").write_text(hosts)
+        (root / "tmp").mkdir()
+        (root / "tmp").chmod(0o1777)
+        for mount in service.get("volumes", ()):
+            self._initialize_volume(mount)
+
+    def _initialize_volume(self, mount):
+        """As in Docker, an empty named volume belongs to root, unless the image has that directory."""
+        source, original = Path(self._volume(mount)), Path(f"{self._root}{mount['target']}")
+        if mount["type"] == "volume" and original.is_dir() and not any(source.iterdir()):
+            os.chown(source, original.stat().st_uid, original.stat().st_gid)
+            shutil.copymode(original, source)
+
+    def start(self, namespace):
+        root, service = self._root, self.service
+        mounts = [["--bind", root, ""], ["-t", "proc", "proc", "/proc"], ["--bind", "/dev", "/dev"]]
+        mounts += [["-t", "overlay", "-o", f"lowerdir={root}/usr:/usr", "overlay", "/usr"]]
+        mounts += [["-t", "tmpfs", "tmpfs", item] for item in ("/dev/shm", *service.get("tmpfs", ()))]
+        shared = sorted(
+            {
+                "/bin",
+                "/sbin",
+                "/lib",
+                "/lib64",
+                "/etc/alternatives",
+                sys.base_prefix,
+                *map(str, (INSTALLED, TOOLS, self.image.build)),
+            }
+        )
+        mounts += [["-r", "--bind", item, item] for item in shared if os.path.exists(item) and item != "/usr"]
+        mounts += [["--bind", f"{root}{item}", item] for item in self.image.all("VOLUME") if not self.image.is_official]
         mounts += [
-            ["-t", "tmpfs", "tmpfs", item]
-            for item in service.get("tmpfs", [] if service.get("read_only") else ["/tmp"])
-        ]
-        mounts += [["-r", "--bind", str(item), str(item)] for item in shared if os.path.exists(item)]
-        mounts += [
-            ["-r" if item.get("read_only") else "-w", "--bind", str(volume(item)), item["target"]]
+            ["-r" if item.get("read_only") else "-w", "--bind", self._volume(item), item["target"]]
             for item in service.get("volumes", ())
         ]
+        environment = list(self._env)
         if reports := os.environ.get(REPORT_FILE_VARIABLE):
-            (root / "internal-errors").touch()
             mounts.append(["-w", "--bind", reports, "/internal-errors"])
-            self._env.append(f"{REPORT_FILE_VARIABLE}=/internal-errors")
-        script = [shlex.join(["mount", "--mkdir", *args, f"{root}{target}"]) for *args, target in mounts]
-        entrypoint = service.get("entrypoint") or json.loads(instruction("ENTRYPOINT")[0])
-        command = [
-            "env",
-            "-C",
-            service.get("working_dir", "/"),
-            *self._env,
-            *entrypoint,
-            *(service.get("command") or ()),
-        ]
-        script.append(shlex.join(["exec", "chroot", f"--userspec={USER}:{USER}", str(root), *command]))
-        namespaces = ["ip", "netns", "exec", namespace, "unshare", "--mount", "--pid", "--fork"]
-        with self.log.open("ab") as log:
+            environment.append(f"{REPORT_FILE_VARIABLE}=/internal-errors")
+        script = []
+        if limit := service.get("mem_limit"):
+            mounts.append(["-r", "--bind", *self._create_cgroup(int(limit))])
+            script.append(f"echo 0 > {shlex.quote(str(self._cgroup))}/cgroup.procs")
+        for *args, source, target in mounts:
+            point = f"{root}{target}"
+            create = ["install", "-D", "/dev/null", point] if os.path.isfile(source) else ["mkdir", "-p", point]
+            script.append(f"test -e {shlex.quote(point)} || {shlex.join(create)}")
+            script.append(shlex.join(["mount", *args, str(source), point]))
+        if service.get("read_only"):
+            script.append(shlex.join(["mount", "-o", "remount,bind,ro", str(root)]))
+        entrypoint = service.get("entrypoint") or self.image.command("ENTRYPOINT")
+        command = ["env", "-C", service.get("working_dir", "/"), *environment, *entrypoint, *self.command]
+        script.append(shlex.join(["exec", "chroot", f"--userspec={':'.join(self._ids)}", str(root), *command]))
+        namespaces = ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "--mount", "--pid", "--fork"]
+        with self._log.open("ab") as log:
             self.process = subprocess.Popen(
                 [*namespaces, "sh", "-ec", "\n".join(script)], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
-    @staticmethod
-    def _copy_files(root, hosts):
-        for *sources, target in map(str.split, instruction("COPY")):
-            destination = Path(f"{root}{target}")
-            (destination if target.endswith("/") else destination.parent).mkdir(parents=True, exist_ok=True)
-            for source in (REPOSITORY / name for name in sources):
-                (partial(shutil.copytree, dirs_exist_ok=True) if source.is_dir() else shutil.copy)(source, destination)
-        (root / "etc/hosts").write_text(hosts)
-        (root / "etc/nsswitch.conf").write_text("hosts: files\n")
-        (root / "etc/passwd").write_text(f"natsfleet:x:{USER}:{USER}::/tmp:/bin/sh\n")
-        run("chmod", "-R", "a+rX", root)
+    def _create_cgroup(self, limit):
+        """Return the cgroup's directory, and where a container sees it."""
+        own = [line.split(":")[2] for line in Path("/proc/self/cgroup").read_text().split() if ":memory:" in line]
+        mount = Path("/sys/fs/cgroup/memory" if own else "/sys/fs/cgroup")
+        self._cgroup = Path(f"{mount}{''.join(own)}") / f"natsfleet-{os.getpid()}-{self._root.name}"
+        self._cgroup.mkdir(exist_ok=True)
+        (self._cgroup / ("memory.limit_in_bytes" if own else "memory.max")).write_text(str(limit))
+        return self._cgroup, mount
+
+    def was_out_of_memory(self):
+        """Return whether the kernel has killed any of its processes for exceeding `mem_limit`."""
+        [events] = [path for name in ("memory.oom_control", "memory.events") if (path := self._cgroup / name).exists()]
+        return "oom_kill 0" not in events.read_text()
 
     @property
     def pid(self):
-        """The host PID of the container's init process, or None until it has dropped privileges."""
+        """The host PID of the container's init process, or None until its entry point runs."""
         with suppress(OSError, ValueError):
             pid = int(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text())
-            return pid if os.stat(f"/proc/{pid}").st_uid == int(USER) else None
+            has_entered = not os.path.samefile(f"/proc/{pid}/root", "/")
+            return pid if has_entered and Path(f"/proc/{pid}/comm").read_text() not in ("env\n", "chroot\n") else None
+
+    @property
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def logs(self):
+        return self._log.read_text()
+
+    def wait(self, timeout_s=90):
+        """Return the exit code."""
+        return self.process.wait(timeout_s)
 
     def execute(self, *command):
-        enter = [
-            "nsenter",
-            f"--target={self.pid}",
-            "--mount",
-            "--pid",
-            "--net",
-            "--root",
-            "--wd",
-            "-S",
-            USER,
-            "-G",
-            USER,
-        ]
-        return subprocess.run([*enter, *self._env, *command], capture_output=True, text=True)
+        namespaces = ["nsenter", f"--target={self.pid}", "--mount", "--pid", "--net", "--root", "--wd"]
+        user = ["-S", self._ids[0], "-G", self._ids[1]]
+        return subprocess.run([*namespaces, *user, *self._env, *command], capture_output=True, text=True)
+
+    @property
+    def health_check(self):
+        """The command of the service's health check, or else the image's. It is empty if there is none."""
+        check = self.service.get("healthcheck", {})
+        if kind := check.get("test", [""])[0]:
+            return ["sh", "-c"] * (kind == "CMD-SHELL") + check["test"][1:]
+        is_ours = self.service["image"].startswith("natsfleet")
+        return self.image.command("HEALTHCHECK") if is_ours and not check.get("disable") else []
 
     def is_healthy(self):
-        assert self.process.poll() is None, self.log.read_text()
-        return self.pid and self.execute(*self.service["healthcheck"]["test"][1:]).returncode == 0
+        assert self.is_running, self.logs()
+        return self.pid and self.execute(*self.health_check).returncode == 0
 
     def signal(self, number):
-        eventually_blocking(lambda: self.process.poll() is not None or self.pid)
-        if self.process.poll() is None and (pid := self.pid):
+        eventually_blocking(lambda: not self.is_running or self.pid)
+        if self.is_running and (pid := self.pid):
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
     def kill(self):
-        self.signal(signal.SIGKILL)
-        self.process.wait()
-
-
-class ComposeProject(ExitStack):
-    """An emulated compose project. Volumes and networks persist after `down`."""
-
-    HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-streams", "prometheus", "edge-device")
-
-    def __init__(self, folder):
-        super().__init__()
-        self.folder, self.containers, self.services = folder, {}, {}
-        self.images = {"natsfleet": str(installed_build())}
-        self.networks = self.enter_context(network_namespaces(map(self.interface, self.HOSTS)))
-        self._ports = {}
-        self.callback(self.down)
-
-    def interface(self, name):
-        return f"c{self.HOSTS.index(name)}"
-
-    def volume(self, name):
-        (path := self.folder / "volumes" / name).mkdir(parents=True, exist_ok=True)
-        return path
-
-    def up(self, config):
-        self.services = config["services"]
-        order = TopologicalSorter(
-            {name: item.get("depends_on", ()) for name, item in self.services.items()}
-        ).static_order()
-        # Compose starts services in parallel, so one that waits for a health check delays no other.
-        for name in sorted(order, key=lambda name: "service_healthy" in str(self.services[name].get("depends_on"))):
-            for other, need in self.services[name].get("depends_on", {}).items():
-                if need["condition"] == "service_healthy":
-                    self.until_healthy(other)
-                elif need["condition"] == "service_completed_successfully":
-                    self.until_completed(other)
-            self.start(name)
-        self.until_healthy(*(name for name, item in self.services.items() if "test" in item.get("healthcheck", ())))
-
-    def start(self, name):
-        service = self.services[name]
-        interface = self.interface(service.get("network_mode", name).removeprefix("service:"))
-        hosts = "".join(f"{self.networks.address(self.interface(item))} {item}\n" for item in self.HOSTS)
-        self.containers[name] = Container(
-            service,
-            self.images["natsfleet"],
-            root=self.folder / name,
-            namespace=self.networks.namespace(interface),
-            hosts=f"127.0.0.1 localhost\n{hosts}",
-            volume=partial(self._source, service),
-        )
-        self._ports[name] = published = ExitStack()
-        for port in service.get("ports", ()):
-            forward = partial(_forward, (self.networks.address(interface), port["target"]))
-            published.enter_context(tcp_server((port.get("host_ip", "0.0.0.0"), int(port["published"])), forward))
-
-    def _source(self, service, mount):
-        if mount["type"] == "bind":
-            return mount["source"]
-        # As in Docker, a volume belongs to root unless the image has that directory.
-        if service["image"] != "natsfleet" or mount["target"] in instruction("RUN")[0].split():
-            run("chown", "-R", USER, self.volume(mount["source"]))
-        return self.volume(mount["source"])
-
-    def until_healthy(self, *names):
-        for name in names:
-            eventually_blocking(self.containers[name].is_healthy, what=f"{name} to be healthy")
-
-    def until_completed(self, name):
-        assert self.containers[name].process.wait(90) == 0, self.containers[name].log.read_text()
-
-    def stop(self, *names):
-        """Send the stop signal, dependents first. Fail if Docker would have had to kill a container."""
-        for is_dependent in (True, False):
-            batch = [name for name in names if ("network_mode" in self.services[name]) == is_dependent]
-            running = [name for name in batch if self.containers[name].process.poll() is None]
-            for name in running:
-                self.containers[name].signal(signal.Signals[self.services[name].get("stop_signal", "SIGTERM")])
-            for name in running:
-                grace_s = int(self.services[name].get("stop_grace_period", "10s")[:-1])
-                assert self.containers[name].process.wait(grace_s) == 0
-        self.kill(*names)
-
-    def kill(self, *names):
-        for name in names:
-            self.containers[name].kill()
-            self._ports[name].close()
-
-    def down(self):
-        self.kill(*self.containers)
-        for name, container in self.containers.items():
-            print(f"--- {name}\n{container.log.read_text()[-2500:]}")
-        self.containers.clear()
-
-    def docker(self, args):
-        """Emulate the `docker` commands of a rolling upgrade. An image ID is the directory of a build."""
-        match args:
-            case ["compose", "config", "--format", "json"]:
-                return json.dumps({"services": self.services})
-            case ["compose", "ps", "--all", "--quiet", name]:
-                return name
-            case ["compose", "stop", *names]:
-                self.stop(*names)
-            case ["compose", "up", "--detach", "--no-deps", "--no-build", "--force-recreate", *names]:
-                for name in names:
-                    self.start(name)
-            case ["compose", "exec", "-T", name, *command]:
-                result = self.containers[name].execute(*command)
-                assert result.returncode == 0, result.stderr
-                return result.stdout
-            case ["image", "inspect", "--format", "{{.Id}}", "--", image]:
-                return self.images[image]
-            case ["tag", image, name]:
-                self.images[name] = image
-            case ["run", "--rm", "--entrypoint", program, image, *command]:
-                return run(f"{image}/bin/{program}", *command)
-            case ["inspect", name]:
-                container = self.containers[name]
-                config = {"Cmd": container.service["command"], "Env": container.environment}
-                state = {"Status": "running" if container.process.poll() is None else "exited"}
-                return json.dumps([{"Image": container.image, "Config": config, "State": state}])
-            case _:
-                raise AssertionError(f"unexpected: docker {args}")
-
-
-def _forward(address, client):
-    with suppress(OSError), socket.create_connection(address, timeout=10) as server:
-        peers = {client: server, server: client}
-        while True:
-            for ready in select.select(peers, [], [])[0]:
-                if not (data := ready.recv(1 << 16)):
-                    return
-                peers[ready].sendall(data)
+        if self.process is not None:
+            self.signal(signal.SIGKILL)
+            self.process.wait()
+        if self._cgroup is not None and self._cgroup.exists():
+            eventually_blocking(lambda: not (self._cgroup / "cgroup.procs").read_text())
+            self._cgroup.rmdir()

@@ -19,9 +19,9 @@ from tests.kit.tools import find_tool
 INSTALLED = REPOSITORY / ".tools" / "installed"
 MONITORS = (8222, 8223, 8224)
 _FORWARDER = """#!{python} -IS
-import json, socket, sys
+import json, os, socket, sys
 link = socket.create_connection(("127.0.0.1", {port}))
-link.sendall(json.dumps(sys.argv[1:]).encode() + b"\\n")
+link.sendall(json.dumps([sys.argv[1:], dict(os.environ)]).encode() + b"\\n")
 output, error = json.load(link.makefile())
 print(output)
 sys.exit(error)
@@ -33,15 +33,25 @@ def installed_build():
     return INSTALLED
 
 
-def derived_build(folder, *, starts=True, **release):
-    """Copy the installed wheel, overriding constants in release.py or breaking the JetStream role's startup."""
+def derived_build(folder, *, broken_on=None, unknown_option="", **release):
+    """Copy the installed wheel, overriding constants in release.py.
+
+    Its JetStream role crashes on the nodes whose name matches `broken_on`, and it rejects a top-level `unknown_option`.
+    """
     [package] = installed_build().glob("lib/*/site-packages/services")
     shutil.copytree(package, folder / "services")
     constants = folder / "services/shared/telemetry/release.py"
     for name, value in release.items():
         constants.write_text(re.sub(rf"(?m)^{name}: Final = .*", f"{name} = {value!r}", constants.read_text()))
-    if not starts:
-        (folder / "services/jetstream_node/app.py").write_text("import a_missing_dependency\n")
+    if broken_on is not None:
+        with (folder / "services/jetstream_node/app.py").open("a") as app:
+            app.write(f"import re\nif re.match({broken_on!r}, os.environ['NODE_NAME']): import a_missing_dependency\n")
+    if unknown_option:
+        schema = folder / "services/shared/config/schema/top_level.py"
+        assert f'"{unknown_option}"' in schema.read_text()
+        schema.write_text(schema.read_text().replace(f'"{unknown_option}"', '"renamed"'))
+    (folder / "bin").mkdir()
+    (folder / "bin/python").symlink_to(sys.executable)
     script = f"import sys\nsys.path.insert(0, {str(folder)!r})\nfrom services.cli.main import main\nsys.exit(main())\n"
     write_program(folder / "bin/natsfleet", f"#!{INSTALLED}/bin/python\n{script}")
     return folder
@@ -115,11 +125,11 @@ def tcp_server(address, serve):
 
 @contextmanager
 def fake_program(path, handle):
-    """Install a program that forwards its arguments to `handle` in this process and prints the result or error."""
+    """Install a program that calls `handle` in this process with its arguments and environment, and prints the result."""
 
     def serve(link):
         try:
-            response = [handle(json.loads(link.makefile().readline())) or "", None]
+            response = [handle(*json.loads(link.makefile().readline())) or "", None]
         except Exception as error:
             response = ["", repr(error)]
         link.sendall(json.dumps(response).encode())

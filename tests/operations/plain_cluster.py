@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from tests.kit.eventually import eventually_blocking
 from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
+from tests.operations.compose_project import ROLLING_UPGRADE
 from tests.operations.containers import TOOLS
 from tests.operations.host import MONITORS, run, until_healthy
 
-ROLLING_UPGRADE = REPOSITORY / "deploy/rolling-upgrade"
 NODE_FLAGS = [f"--node=n{number}.pid=http://127.0.0.1:{port}" for number, port in enumerate(MONITORS, 1)]
 
 

@@ -10,7 +10,7 @@ from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY
 from tests.kit.small_disks import fill, small_disk
 from tests.kit.tools import find_tool
-from tests.operations.containers import compose_config
+from tests.operations.compose_project import compose_config
 from tests.operations.host import get_page, message_count, nats, run
 
 PROMETHEUS = REPOSITORY / "deploy/prometheus"

@@ -9,7 +9,7 @@ import pytest
 
 from tests.kit.eventually import eventually_blocking, eventually_in_asyncio
 from tests.kit.tools import find_tool
-from tests.operations.containers import compose_config
+from tests.operations.compose_project import compose_config
 from tests.operations.host import get_page, installed_build, message_count, nats, run
 
 ADD_ORDERS = ("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults")
@@ -55,7 +55,7 @@ def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
         await client.close()
 
     asyncio.run(fail_over())
-    assert "lame duck mode" in project.containers["n1"].log.read_text()
+    assert "lame duck mode" in project.containers["n1"].logs()
     project.kill("n2")
     eventually_blocking(lambda: not project.containers["n3"].is_healthy())
 
@@ -99,7 +99,7 @@ def test_mqtt_device_reports_to_the_hub_and_keeps_its_session(project, token):
         return mosquitto("mosquitto_sub", "devices/edge/device1/status", "-C", "1", "-W", "10") == status
 
     def has_printed(line):
-        return line in project.containers["edge-device"].log.read_text()
+        return line in project.containers["edge-device"].logs()
 
     def receives_from_hub():
         nats("publish", "devices.edge.device1.commands.led", "on", server=hub)
@@ -127,6 +127,18 @@ def test_each_role_restarts_in_its_own_container(project):
     roles = re.findall(r'resident_memory_bytes{role="(\w+)"', get_page(8222, "/metrics").text)
     assert {"router", "jetstream", "monitor"} <= set(roles)
     project.stop("n1", "n1-router", "n1-jetstream", "n1-monitor")
+
+
+def test_roles_rejoin_after_a_restart_of_their_networks_holder(project):
+    config, roles = compose_config("roles"), ("n2-router", "n2-jetstream", "n2-monitor")
+    assert all(config["services"][role]["depends_on"]["n2"]["restart"] for role in roles)
+    project.up(config)
+    nats(*ADD_ORDERS)
+    project.restart("n2")
+    project.until_restarted(*roles)
+    project.until_healthy(*NODES)
+    nats("publish", "--jetstream", "orders", "again", server="127.0.0.1:4223")
+    assert "All network interfaces are gone" in project.containers["n2-router"].logs()
 
 
 @pytest.mark.parametrize("overrides", ["operator", "operator roles roles-operator"])

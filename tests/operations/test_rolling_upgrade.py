@@ -1,4 +1,4 @@
-"""deploy/rolling-upgrade on real nodes, with fake `docker`, `systemctl` and `ssh` commands."""
+"""deploy/rolling-upgrade on real nodes, with fake `systemctl` and `ssh` commands."""
 
 import asyncio
 import json
@@ -15,7 +15,6 @@ from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
 from tests.kit.eventually import eventually_blocking
-from tests.operations.containers import compose_config
 from tests.operations.host import (
     MONITORS,
     derived_build,
@@ -75,18 +74,21 @@ def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     assert "3 node(s) would be replaced" in plan and "'$G > CACHE' pauses" in plan
     wrong_url = (ROLLING_UPGRADE, "processes", "--node=n1.pid=http://127.0.0.1:8224", *upgrade)
     assert "is the URL of server 'n3', which is not n1.pid" in run(*wrong_url, cwd=cluster, fails=True)
+    strict = derived_build(cluster / "strict", unknown_option="lame_duck_duration") / "bin/natsfleet"
+    assert "rejects the configuration of n1.pid" in roll(cluster, "--to", strict, fails=True)
     assert "no earlier build" in roll(cluster, "--rollback", fails=True)
     assert "not an executable" in roll(cluster, "--to", "missing", fails=True)
 
     os.kill(int((cluster / "n3.pid").read_text()), signal.SIGKILL)
-    assert "is not healthy" in roll(cluster, *upgrade, "--allow-memory-loss", "--allow-r2-pause", fails=True)
+    refusal = roll(cluster, *upgrade, "--allow-memory-loss", "--allow-r2-pause", fails=True)
+    assert "is not healthy" in refusal and "start that node yourself" in refusal
     assert versions() == [OLD, OLD, None]
 
 
 def test_broken_build_leaves_cluster_serving(cluster, expect_internal_error):
     expect_internal_error("No module named 'a_missing_dependency'")
     add_stream("ORDERS", "--replicas=3")
-    broken = derived_build(cluster / "broken", starts=False)
+    broken = derived_build(cluster / "broken", broken_on="")
     output = roll(cluster, "--to", broken / "bin/natsfleet", "--timeout=60", fails=True)
     assert "n1.pid did not start" in output and versions() == [None, OLD, OLD]
     state = (cluster / "rolling-upgrade.json").read_text()
@@ -102,7 +104,7 @@ def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     add_stream("ORDERS", "--replicas=3")
     assert f"already uses format {STORE_FORMAT_MAX}" in roll(cluster, "--finalize")
     command = [ROLLING_UPGRADE, "processes", *NODE_FLAGS, "--to", build / "bin/natsfleet"]
-    for last_line in ("starting", "[2/"), ("lame duck",), ("starting",):
+    for last_line in ("[1/",), ("safe to stop",), ("starting", "[2/"), ("lame duck",), ("starting",):
         with subprocess.Popen(command, cwd=cluster, stdout=subprocess.PIPE, text=True) as script:
             assert all(any(text in line for line in script.stdout) for text in last_line)
             script.kill()
@@ -121,28 +123,13 @@ def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     assert f"finalized at format version {NEW_FORMAT}" in (cluster / "n1.log").read_text()
 
 
-@pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
-def test_compose_upgrade_requires_matching_environment(project, build, overrides, tmp_path):
-    config, url = compose_config(*overrides, NATS_TOKEN="se$cret"), "nats://se$cret@127.0.0.1:4222"
-    project.up(config)
-    project.images["natsfleet:next"] = str(build)
-    add_stream("ORDERS", "--replicas=3", server=url)
-    with fake_program(tmp_path / "bin/docker", project.docker) as path:
-        upgrade = (ROLLING_UPGRADE, "compose", "--to=natsfleet:next")
-        project.services = compose_config(*overrides)["services"]
-        assert "a different NATS_TOKEN" in run(*upgrade, cwd=tmp_path, PATH=path, fails=True)
-        project.services = config["services"]
-        run(*upgrade, cwd=tmp_path, PATH=path)
-    assert (versions(), message_count("ORDERS", server=url)) == ([NEW] * 3, 1)
-
-
 def test_systemd_units_are_replaced_through_their_links(cluster, build):
     processes, units = Processes({}), {unit: Node(str(cluster / f"{unit}.pid"), "") for unit in ("n1", "n2", "n3")}
     for unit, node in units.items():
         (cluster / f"{unit} link").symlink_to(installed_build())
         processes.current_build(node)
 
-    def systemctl(args):
+    def systemctl(args, _environment):
         node, program = units[args[-1]], f"{cluster}/{args[-1]} link/bin/natsfleet"
         return {
             "stop": lambda: processes.stop(node),
@@ -159,6 +146,8 @@ def test_systemd_units_are_replaced_through_their_links(cluster, build):
     with fake_program(cluster / "bin/systemctl", systemctl) as path:
         upgrade = (ROLLING_UPGRADE, "systemd", *nodes, f"--link={cluster}/{{unit}} link", "--to", build)
         assert "user of the system account" in run(*upgrade, cwd=cluster, PATH=path, fails=True)
+        strict = derived_build(cluster / "strict", unknown_option="lame_duck_duration")
+        assert "rejects the configuration of n1" in run(*upgrade[:-1], strict, cwd=cluster, PATH=path, fails=True)
         swapped = [
             word.replace("8223", "x").replace("8224", "8223").replace(":x", ":8224") for word in map(str, upgrade)
         ]

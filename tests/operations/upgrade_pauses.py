@@ -48,6 +48,7 @@ def nats_server(folder):
                 processes.current_build(node)
                 processes.stop(node)
                 processes.start(node, str(folder / build / "bin/natsfleet"))
+                processes.release(node)
                 until_healthy()
 
     with plain_cluster(folder, folder / "old", base.with_name("run")), edge_site(folder, folder / "old"):

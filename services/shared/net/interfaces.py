@@ -17,8 +17,13 @@ _IFREQ: Final = struct.Struct(f"16s4x4s{2 * struct.calcsize('P')}x")
 
 def local_hosts() -> list[str]:
     """Return each interface's IPv4 and then IPv6 addresses, skipping unreadable ones."""
+    return [host for hosts in hosts_by_interface().values() for host in hosts]
+
+
+def hosts_by_interface() -> dict[str, list[str]]:
+    """Return the addresses of every interface, also of those that have none."""
     ipv4, ipv6 = _ipv4_hosts(), _ipv6_hosts()
-    return [host for _, name in socket.if_nameindex() for host in (*ipv4.get(name, ()), *ipv6.get(name, ()))]
+    return {name: [*ipv4.get(name, ()), *ipv6.get(name, ())] for _, name in socket.if_nameindex()}
 
 
 def _ipv4_hosts() -> dict[str, list[str]]:

@@ -2,6 +2,7 @@
 
 `natsfleet status`, tests and Compose health checks read these files instead of the log. They are stored in
 `<data_dir>/run`, or in a per-process temporary directory that is removed on exit, or at the next startup after a crash.
+A node with a `data_dir` has such a directory too, with a link to its records, so that `status --all` finds every node.
 A record is written atomically by rename, and removed before its role restarts.
 
 A node holds a lock on its temporary directory. Nodes in different PID namespaces may share one temporary directory, so
@@ -22,6 +23,10 @@ from msgspec import Struct
 
 SUPERVISOR: Final = "supervisor"
 _TEMPORARY_PREFIX: Final = "natsfleet-"
+LINKED_PREFIX: Final = "natsfleet-linked-"
+LINK: Final = "run"
+SHARED_MEMORY_DIR: Final = "/dev/shm"
+"""Takes the place of the temporary directory in a container whose root is read-only."""
 _RECORD_BYTES_MAX: Final = 65_536
 
 
@@ -41,15 +46,15 @@ class ReadinessRecord(Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-def create_temp_run_dir(temp_dir: str, *, pid: int) -> tuple[str, int]:
-    """Create and lock the run directory of a node that has no data directory.
+def create_temp_run_dir(temp_dir: str, *, pid: int, prefix: str = _TEMPORARY_PREFIX) -> tuple[str, int]:
+    """Create and lock the temporary run directory of a node.
 
     Return its path and the lock descriptor.
 
     The directory is named after the pid, with a numeric suffix if a node in another PID namespace holds that name.
     """
     for number in itertools.count():
-        path = os.path.join(temp_dir, f"{_TEMPORARY_PREFIX}{pid}{f'-{number}' if number else ''}")
+        path = os.path.join(temp_dir, f"{prefix}{pid}{f'-{number}' if number else ''}")
         os.makedirs(path, mode=0o700, exist_ok=True)
         if os.stat(path).st_uid != os.getuid():
             raise PermissionError(f"{path} is owned by another user")
@@ -61,7 +66,7 @@ def create_temp_run_dir(temp_dir: str, *, pid: int) -> tuple[str, int]:
 
 def is_run_dir(name: str) -> bool:
     """Return whether `name` has the form of a temporary run directory."""
-    numbers = name.removeprefix(_TEMPORARY_PREFIX)
+    numbers = name.removeprefix(LINKED_PREFIX if name.startswith(LINKED_PREFIX) else _TEMPORARY_PREFIX)
     parts = numbers.split("-")
     return numbers != name and len(parts) <= 2 and all(part.isascii() and part.isdigit() for part in parts)
 
@@ -101,11 +106,12 @@ class RunDir:
     will be refused, thus cannot replace or remove it.
     """
 
-    __slots__ = ("_lock", "_written", "path")
+    __slots__ = ("_lock", "_temporary", "_written", "path")
 
     def __init__(self, path: str, lock: int | None = None) -> None:
         self.path = path
         self._lock = lock
+        self._temporary = path
         self._written: dict[str, int] = {}
         """The locked descriptor of each record, by role."""
         os.makedirs(path, mode=0o755, exist_ok=True)
@@ -113,6 +119,11 @@ class RunDir:
             if not is_alive(stale.pid):
                 with suppress(FileNotFoundError):
                     os.unlink(self._path(stale.role))
+
+    def link_from(self, temp_dir: str, *, pid: int) -> None:
+        """Make a directory that is not temporary known in `temp_dir` while this node runs."""
+        self._temporary, self._lock = create_temp_run_dir(temp_dir, pid=pid, prefix=LINKED_PREFIX)
+        os.symlink(os.path.abspath(self.path), os.path.join(self._temporary, LINK))
 
     def write(self, record: ReadinessRecord) -> None:
         """Write a record atomically."""
@@ -159,12 +170,14 @@ class RunDir:
         return False
 
     def close(self) -> None:
-        """Remove the records that this node wrote, and the directory if it is temporary."""
+        """Remove the records that this node wrote, and its temporary directory."""
         for role in list(self._written):
             self.remove(role)
         if self._lock is not None:
             with suppress(OSError):
-                os.rmdir(self.path)
+                os.unlink(os.path.join(self._temporary, LINK))
+            with suppress(OSError):
+                os.rmdir(self._temporary)
             os.close(self._lock)
             self._lock = None
 

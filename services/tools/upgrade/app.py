@@ -48,6 +48,9 @@ def main(arguments: list[str]) -> int:
         "--allow-memory-loss", action="store_true", help="allow R1 memory streams to lose their messages"
     )
     parser.add_argument(
+        "--skip-config-check", action="store_true", help="do not run `-t` of the new build before nodes are stopped"
+    )
+    parser.add_argument(
         "--state", type=Path, default=Path("rolling-upgrade.json"), help="state file (default: %(default)s)"
     )
     parser.add_argument(
@@ -82,7 +85,7 @@ def _run(options: argparse.Namespace) -> Outcome:
             deployment = Processes(journal.launches, journal.save)
         if not nodes or any(len(set(column)) < len(nodes) for column in zip(*nodes, strict=True)):
             raise CommandError("name each node once, with --node or the compose label natsfleet.node")
-        tolerances = Tolerances(options.allow_r2_pause, options.allow_memory_loss)
+        tolerances = Tolerances(options.allow_r2_pause, options.allow_memory_loss, options.skip_config_check)
         rollout = Rollout(deployment, nodes, journal, tolerances, timeout_s=options.timeout)
         if options.finalize:
             return rollout.finalize(dry_run=options.dry_run)

@@ -44,6 +44,7 @@ class Tolerances(NamedTuple):
 
     r2_pause: bool
     memory_loss: bool
+    unchecked_config: bool = False
 
 
 def parse_verdict(response: Response) -> Verdict:

@@ -25,6 +25,9 @@ class Deployment(Protocol):
     Any method may raise CommandError.
     """
 
+    has_shared_build: bool
+    """Whether an ordinary command replaces all nodes at once that differ from one build. They must then not stay mixed."""
+
     def resolve(self, node: Node, build: str) -> str:
         """Resolve a tag or symlink to an immutable build identifier."""
 
@@ -37,6 +40,9 @@ class Deployment(Protocol):
     def version(self, node: Node, build: str) -> str:
         """Return the output of the build's `natsfleet version --json`."""
 
+    def check_config(self, node: Node, build: str) -> None:
+        """Let the build check the node's configuration with `-t`, in the node's environment. This starts no server."""
+
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` on the node's host."""
 
@@ -46,6 +52,9 @@ class Deployment(Protocol):
     def start(self, node: Node, build: str) -> None:
         """Start a stopped node with this build."""
 
+    def set_shared_build(self, node: Node, build: str) -> None:
+        """Make this the build that ordinary commands give the node, if one name selects the build of all nodes."""
+
     def release(self, node: Node) -> None:
         """Drop what was kept in order to start the node again, now that it has caught up."""
 
@@ -53,12 +62,20 @@ class Deployment(Protocol):
         """Return an empty string while the node is running, otherwise a pointer to its log."""
 
 
-def run(*command: str, environment: Mapping[str, str] | None = None, stdin: str = "") -> str:
+def names_config(arguments: Sequence[str]) -> bool:
+    """Return whether a server's arguments name a configuration file, without which `-t` has nothing to check."""
+    return any(word.startswith("-") and word.lstrip("-").partition("=")[0] in ("c", "config") for word in arguments)
+
+
+def run(
+    *command: str, environment: Mapping[str, str] | None = None, stdin: str = "", directory: str | None = None
+) -> str:
     """Run a command and return its stdout. On failure, raise CommandError with the end of its stderr."""
     try:
         result = subprocess.run(
             command,
             env=environment,
+            cwd=directory,
             input=stdin,
             capture_output=True,
             text=True,

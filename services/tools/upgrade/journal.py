@@ -41,12 +41,15 @@ class Journal:
         self.replacing = ""
         """The node that was stopped and has not caught up yet."""
         self.is_finished = True
+        self.resolved: dict[str, str] = {}
+        """What `--to` named when the upgrade began. That may be the tag that the upgrade moves."""
         self.launches: dict[str, Launch] = {}
         if path.exists():
             try:
                 saved = json.loads(path.read_bytes())
                 self.previous, self.replacing = saved["previous"], saved["replacing"]
                 self.is_finished, self.launches = saved["is_finished"], saved["launches"]
+                self.resolved = saved.get("resolved", {})
             except (ValueError, KeyError, TypeError) as error:
                 raise CommandError(f"{path} is not the state file of a rolling upgrade: {error}") from None
 
@@ -57,6 +60,7 @@ class Journal:
             "previous": self.previous,
             "replacing": self.replacing,
             "is_finished": self.is_finished,
+            "resolved": {} if self.is_finished else self.resolved,
             "launches": {} if self.is_finished else launches,
         }
         write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

@@ -16,7 +16,7 @@ from typing import Final
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.command import CommandError
 from services.tools.probe import probe
-from services.tools.upgrade.deployment import COMMAND_TIMEOUT_S, Node, run
+from services.tools.upgrade.deployment import COMMAND_TIMEOUT_S, Node, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners
 from services.tools.upgrade.journal import Keeper, Launch
 
@@ -32,6 +32,8 @@ class Processes:
     `save` persists `launches`, so a later run can start a stopped node. Meanwhile an idle process keeps the node's
     environment, where it is as private as it was in the node.
     """
+
+    has_shared_build = False
 
     def __init__(self, launches: dict[str, Launch], save: Callable[[], None] = lambda: None) -> None:
         self._save = save
@@ -68,6 +70,12 @@ class Processes:
         """Query the executable's version."""
         return run(build, "version", "--json")
 
+    def check_config(self, node: Node, build: str) -> None:
+        """Run the executable with the node's arguments and `-t`."""
+        launch = self._launch(node)
+        if names_config(launch["arguments"]):
+            run(build, *launch["arguments"], "-t", environment=launch["environment"], directory=launch["directory"])
+
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` with this shell's NATS variables, falling back to the node's."""
         launch = self._launch(node)
@@ -103,6 +111,9 @@ class Processes:
                 stderr=log,
                 start_new_session=True,
             )
+
+    def set_shared_build(self, node: Node, build: str) -> None:
+        """Each process has its own build."""
 
     def release(self, node: Node) -> None:
         """End the process that has kept the node's environment."""

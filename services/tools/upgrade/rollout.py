@@ -38,6 +38,10 @@ class Outcome(TypedDict):
     replaced: dict[str, str]
 
 
+class _BuildError(CommandError):
+    """The new build cannot run a node."""
+
+
 class Rollout:
     """Drives an upgrade or rollback. `timeout_s` bounds each wait for the cluster."""
 
@@ -62,9 +66,33 @@ class Rollout:
         """Upgrade all nodes to `build`."""
         current = self._preflight()
         targets = {node: self._deployment.resolve(node, build) for node in self._nodes}
-        if self._journal.is_finished and targets != current:
-            self._journal.previous = {node.handle: old_build for node, old_build in current.items()}
-        return self._roll(current, targets, dry_run=dry_run)
+        journal, first = self._journal, self._nodes[0]
+        if self._deployment.has_shared_build:
+            if build in journal.resolved and targets[first] == journal.previous.get(first.handle):
+                targets = dict.fromkeys(self._nodes, journal.resolved[build])
+            journal.resolved = {build: targets[first]}
+        if journal.is_finished and targets != current:
+            journal.previous = {node.handle: old_build for node, old_build in current.items()}
+        try:
+            return self._roll(current, targets, dry_run=dry_run)
+        except _BuildError as error:
+            if dry_run or not self._deployment.has_shared_build:
+                raise
+            raise CommandError(f"{error}\n{self._undo()}") from None
+
+    def _undo(self) -> str:
+        """Take a failed build off all nodes and off the name that they share. Return how that ended."""
+        try:
+            if self._journal.is_finished:
+                for node in self._nodes:
+                    self._deployment.set_shared_build(node, self._deployment.current_build(node))
+                return "No node was touched."
+            progress("The build has failed; rolling back")
+            self._nodes.sort(key=lambda node: node.handle != self._journal.replacing)
+            self.roll_back(dry_run=False)
+        except CommandError as error:
+            return f"Undoing the upgrade has failed too: {error}"
+        return "All nodes run their previous build again."
 
     def roll_back(self, *, dry_run: bool) -> Outcome:
         """Return each node to the build that it ran before the last upgrade."""
@@ -87,7 +115,13 @@ class Rollout:
         nodes, current = [node for node in self._nodes if node.handle != self._journal.replacing], {}
         # Skip the health checks when resuming: with one node down, an R2 stream makes the others unhealthy too.
         for node in () if self._journal.replacing else nodes:
-            self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
+            try:
+                self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
+            except CommandError as error:
+                raise CommandError(
+                    f"{error}\nNothing was changed. If an interrupted run has stopped a node, name its state file with "
+                    "--state, or start that node yourself and run again."
+                ) from None
         for node in nodes:
             current[node] = self._deployment.current_build(node)
             self._deployment.check_url(node)
@@ -118,9 +152,15 @@ class Rollout:
             try:
                 self._replace(node, targets[node])
             except CommandError as error:
+                is_shared = self._deployment.has_shared_build
+                if is_shared and isinstance(error, _BuildError):
+                    raise
+                advice = " Do that before `docker compose up`, which replaces several nodes at once." * is_shared
                 raise CommandError(
-                    f"{error}\nNo further node was touched. Run again to resume, or use --rollback."
+                    f"{error}\nNo further node was touched. Run again to resume, or use --rollback.{advice}"
                 ) from None
+        for node in self._nodes:
+            self._deployment.set_shared_build(node, targets[node])
         for node in self._nodes:
             progress(f"Rebalancing {node.handle}: {self._admin(node, 'balance')}")
         self._journal.is_finished = True
@@ -131,11 +171,18 @@ class Rollout:
     def _check_build(self, node: Node, build: str) -> str:
         try:
             info: BuildInfo = json.loads(self._deployment.version(node, build))
+        except CommandError as error:
+            raise _BuildError(str(error)) from None
         except ValueError:
-            raise CommandError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
+            raise _BuildError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
         for other in self._nodes:
             if reason := check_build_compatible(info, _fetch_verdict(other)):
-                raise CommandError(f"refusing {build}: {reason}")
+                raise _BuildError(f"refusing {build}: {reason}")
+        try:
+            if not self._tolerances.unchecked_config:
+                self._deployment.check_config(node, build)
+        except CommandError as error:
+            raise _BuildError(f"{build} rejects the configuration of {node.handle}: {error}") from None
         return f"version {info['version']}"
 
     def _replace(self, node: Node, build: str) -> None:
@@ -149,16 +196,16 @@ class Rollout:
         progress("  lame duck mode")
         self._deployment.stop(node)
         if probe(f"{node.monitor_url}/healthz?js-enabled-only=true").status == 200:
-            self._deployment.start(node, build)
+            self._start(node, build)
             raise CommandError(
                 f"{node.monitor_url} responded while {node.handle} was stopped, so it is another node's URL"
             )
         progress("  starting")
-        self._deployment.start(node, build)
+        self._start(node, build)
 
         def problem() -> str:
             if report := self._deployment.exit_report(node):
-                raise CommandError(f"{node.handle} did not start: {report}")
+                raise _BuildError(f"{node.handle} did not start: {report}")
             return next(filter(None, map(_health_problem, [node, *self._nodes])), "")
 
         self._wait("the cluster has not caught up", problem, self._timeout_s)
@@ -166,6 +213,14 @@ class Rollout:
         journal.save()
         self._deployment.release(node)
         progress("  caught up")
+
+    def _start(self, node: Node, build: str) -> None:
+        try:
+            self._deployment.start(node, build)
+        except CommandError as error:
+            raise _BuildError(str(error)) from None
+        finally:
+            self._deployment.set_shared_build(node, self._journal.previous.get(node.handle, build))
 
     def _wait_until_safe(self, node: Node, timeout_s: float) -> None:
         def find_blocker() -> str:

@@ -7,10 +7,30 @@ import re
 import shlex
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
+from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.command import CommandError
-from services.tools.upgrade.deployment import Node, run
+from services.tools.upgrade.deployment import Node, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners
+
+_RUN_AS_PROCESS: Final = """
+import os, sys
+proc, command = f"/proc/{sys.argv[1]}", sys.argv[2:]
+with open(f"{proc}/environ", "rb") as file:
+    environment = dict(item.split(b"=", 1) for item in file.read().split(b"\\0") if b"=" in item)
+with open(f"{proc}/status") as file:
+    ids = {line.split(":")[0]: line.split()[1:] for line in file}
+directory = os.readlink(f"{proc}/cwd")
+if os.geteuid() == 0:
+    os.chroot(f"{proc}/root")
+    os.setgroups([int(group) for group in ids["Groups"]])
+    os.setgid(int(ids["Gid"][0]))
+    os.setuid(int(ids["Uid"][0]))
+os.chdir(directory)
+os.execve(command[0], command, environment)
+"""
+"""Runs a command like a given process. It runs on the node's host, so the environment's secrets stay there."""
 
 
 class Systemd:
@@ -18,6 +38,8 @@ class Systemd:
 
     A unit runs the virtual environment that `link` points to.
     """
+
+    has_shared_build = False
 
     def __init__(self, link: str, *, sudo: bool) -> None:
         self._link_pattern = link.rstrip("/")
@@ -58,6 +80,28 @@ class Systemd:
         """Query the build's version on the node's host."""
         return self._run(node, f"{build}/bin/natsfleet", "version", "--json")
 
+    def check_config(self, node: Node, build: str) -> None:
+        """Run the build with `-t` and the arguments, environment, directory and user of the unit's main process."""
+        if (pid := self._show(node, "MainPID")) == "0":
+            return  # an interrupted run has stopped it, after this check
+        argv = self._run(node, "cat", f"/proc/{pid}/cmdline").rstrip("\0").split("\0")
+        programs = [index for index, word in enumerate(argv) if os.path.basename(word) in (PRODUCT, SERVER_PROGRAM)]
+        if not programs:
+            raise CommandError(f"the main process of {node.handle} is not {PRODUCT}")
+        arguments = ["server"] * argv[programs[0]].endswith(SERVER_PROGRAM) + argv[programs[0] + 1 :]
+        if names_config(arguments):
+            self._run(
+                node,
+                f"{build}/bin/python",
+                "-I",
+                "-",
+                pid,
+                f"{build}/bin/natsfleet",
+                *arguments,
+                "-t",
+                stdin=_RUN_AS_PROCESS,
+            )
+
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` with this shell's NATS variables. File paths in them refer to the node's host."""
         names = (name for name in os.environ if re.fullmatch(r"NATS_\w+", name, re.ASCII))
@@ -77,6 +121,9 @@ class Systemd:
         if self._show(node, "ActiveState") == "failed":
             self._run(node, "systemctl", "reset-failed", _unit(node))
         self._run(node, "systemctl", "start", _unit(node))
+
+    def set_shared_build(self, node: Node, build: str) -> None:
+        """Each unit has its own link."""
 
     def release(self, node: Node) -> None:
         """The unit has all that a start needs."""

@@ -1,0 +1,80 @@
+"""`rolling-upgrade compose`, and the `docker compose up` that someone runs afterwards."""
+
+import asyncio
+
+import pytest
+
+from services.shared.telemetry.release import PRODUCT_VERSION as OLD
+from tests.operations.compose_project import compose_config
+from tests.operations.host import message_count, nats, versions
+from tests.operations.workload import Workload
+
+NEW = "9.0.0"
+PAUSE_MAX_S = 3
+layouts = pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
+
+
+def assert_up_changes_nothing(project):
+    before = project.container_ids()
+    project.up()
+    assert project.container_ids() == before
+
+
+def run_under_load(project, operation):
+    project.up(compose_config(profiles=["edge"]))
+    project.until_completed("edge-streams")
+    project.up(compose_config())
+    pauses = asyncio.run(Workload().run_during(operation))
+    assert pauses["publish"] <= PAUSE_MAX_S, pauses
+
+
+@layouts
+def test_upgrade_requires_matching_environment_and_leaves_up_nothing_to_do(project, overrides):
+    url = "nats://se$cret@127.0.0.1:4222"
+    project.up(compose_config(*overrides, NATS_TOKEN="se$cret"))
+    project.add_image("natsfleet:next", PRODUCT_VERSION=NEW)
+    nats("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults", server=url)
+    nats("publish", "--jetstream", "orders", "kept", server=url)
+    refusal = project.rolling_upgrade("--to=natsfleet:next", config=compose_config(*overrides), fails=True)
+    assert "a different NATS_TOKEN" in refusal
+    project.rolling_upgrade("--to=natsfleet:next")
+    assert_up_changes_nothing(project)
+    assert (versions(), message_count("ORDERS", server=url)) == ([NEW] * 3, 1)
+
+
+@pytest.mark.parametrize("tag", ["natsfleet:next", "natsfleet"])
+def test_image_that_rejects_the_configuration_touches_no_node(project, tag):
+    def upgrade_then_up():
+        project.add_image(tag, PRODUCT_VERSION=NEW, unknown_option="lame_duck_duration")
+        before = project.container_ids()
+        output = project.rolling_upgrade(f"--to={tag}", fails=True)
+        assert "rejects the configuration of n1" in output and 'unknown field "lame_duck_duration"' in output
+        assert "No node was touched" in output
+        project.up()
+        assert (project.container_ids(), versions()) == (before, [OLD] * 3)
+
+    run_under_load(project, upgrade_then_up)
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"])
+def test_image_that_crashes_is_rolled_back(project, node, expect_internal_error):
+    expect_internal_error("No module named 'a_missing_dependency'")
+    project.add_image("natsfleet:next", PRODUCT_VERSION=NEW, broken_on=node)
+
+    def upgrade_then_up():
+        output = project.rolling_upgrade("--to=natsfleet:next", fails=True)
+        assert f"{node} did not start" in output and "Role jetstream_node" in output
+        assert "All nodes run their previous build again" in output
+        assert_up_changes_nothing(project)
+        assert versions() == [OLD] * 3
+
+    run_under_load(project, upgrade_then_up)
+
+
+def test_role_that_crashes_in_its_own_container_is_rolled_back(project, expect_internal_error):
+    expect_internal_error("No module named 'a_missing_dependency'")
+    project.up(compose_config("roles"))
+    project.add_image("natsfleet:next", PRODUCT_VERSION=NEW, broken_on="")
+    assert "All nodes run their previous build again" in project.rolling_upgrade("--to=natsfleet:next", fails=True)
+    assert_up_changes_nothing(project)
+    assert versions() == [OLD] * 3
