@@ -26,6 +26,11 @@ class MemoryBudget(NamedTuple):
     cache: int
     """Freed buffers that the stream worker keeps for reuse."""
 
+    @property
+    def uncommitted(self) -> int:
+        """What one Raft group may have in flight. The engine has an upper limit of its own."""
+        return self.backlog // 4
+
 
 def divide_memory(options: Options, *, memory_bytes: int) -> MemoryBudget:
     """Give memory streams what the other parts leave, but at least a sixteenth."""

@@ -193,7 +193,8 @@ class JetStreamNode:
         core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
         core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
         budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
-        core.store.operate_nowait(SetMemoryLimits(None if is_configured else budget.streams, budget.cache))
+        streams_bytes = None if is_configured else budget.streams
+        core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted))
         core.store.operate_nowait(SetBatchLimits(core.settings.options.limits.batch))
         core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
 

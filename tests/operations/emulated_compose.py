@@ -42,8 +42,11 @@ class EmulatedCompose(ComposeProject):
 
     def add_image(self, tag, **changes):
         """Add an image that differs from `natsfleet` as `derived_build` describes."""
-        self._images |= {image.id: image for image in self._images.values()}
-        self._images[tag] = Image(derived_build(self.folder / f"image{len(self._images)}", **changes))
+        self.add_build(tag, derived_build(self.folder / f"image{len(self._images)}", **changes))
+
+    def add_build(self, tag, build):
+        """Add an image that runs another installed build."""
+        self._images |= {image.id: image for image in self._images.values()} | {tag: Image(build)}
 
     def _image(self, name):
         return self._images.get(name) or next(image for image in self._images.values() if image.id == name)

@@ -4,7 +4,8 @@ import asyncio
 from pathlib import Path
 
 from tests.kit.servers import REPOSITORY
-from tests.operations.host import installed_build
+from tests.operations.compose_project import compose_config
+from tests.operations.host import installed_build, message_count, nats
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload
 
@@ -28,3 +29,17 @@ def test_upgrade_from_the_last_release_and_rollback_lose_nothing(host, tmp_path)
 
     with plain_cluster(tmp_path, PREVIOUS, PREVIOUS / "source/deploy/cluster/run"), edge_site(tmp_path, PREVIOUS):
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
+
+
+def test_volumes_of_the_previous_image_open_unchanged(project):
+    url, before = "nats://secret@127.0.0.1:4222", compose_config(NATS_TOKEN="secret")
+    project.add_build("natsfleet:previous", PREVIOUS)
+    for service in before["services"].values():
+        service |= {"image": "natsfleet:previous", "entrypoint": service.get("entrypoint") or ["natsfleet", "server"]}
+    project.up(before)
+    for storage in ("file", "memory"):
+        flags = (f"--subjects={storage}", f"--storage={storage}", "--replicas=3", "--defaults")
+        nats("stream", "add", storage, *flags, server=url)
+        nats("publish", "--jetstream", storage, "kept", server=url)
+    project.up(compose_config(NATS_TOKEN="secret"))
+    assert [message_count(name, server=url) for name in ("file", "memory")] == [1, 1]

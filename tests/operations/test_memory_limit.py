@@ -2,19 +2,20 @@
 
 import itertools
 import json
-import os
 import socket
 from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.operations.compose_project import config_of
+from tests.faults.lengths import is_long_run
+from tests.operations.compose_project import compose_config, config_of
 
 MIB = 1 << 20
 BATCH_BYTES = 2 * MIB
 REFUSE = b"NATS/1.0\r\nNats-Expected-Stream: OTHER\r\n\r\n"
 """A message with these headers shows whether there is room for it, without being stored."""
-LIMITS_MIB = (256, 2048) if "FAULT_CYCLES" in os.environ else (256,)
+BATCHES_IN_FLIGHT = 32
+INSUFFICIENT_RESOURCES, WRONG_STREAM, TOO_MANY_REQUESTS = 10023, 10060, 10167
 
 
 class Client:
@@ -69,26 +70,36 @@ def stall_ten_subscribers(publisher, stack, *, total_bytes):
         publisher.socket.sendall(batch)
 
 
-@pytest.mark.parametrize("limit_mib", LIMITS_MIB)
-def test_memory_streams_are_full_before_the_container(project, limit_mib):
-    service = {"image": "natsfleet", "command": "-js -m 8222", "ports": ["127.0.0.1:4222:4222"]}
-    project.up(config_of(project.folder, n1=service | {"mem_limit": f"{limit_mib}m", "memswap_limit": f"{limit_mib}m"}))
-    container, config = project.containers["n1"], {"name": "S", "subjects": ["s.*"], "storage": "memory"}
+def fill(client, batches):
+    """Publish without waiting for acks, until a message is refused. Return the error."""
+    while True:
+        for batch in itertools.islice(batches, BATCHES_IN_FLIGHT):
+            client.socket.sendall(batch)
+        error = client.request(b"s.probe", bytes(MIB - len(REFUSE)), REFUSE)["error"]
+        if error["err_code"] not in (WRONG_STREAM, TOO_MANY_REQUESTS):
+            return error
+
+
+@pytest.mark.parametrize(("limit_mib", "replicas"), [(256, 1), (256, 3), *[(2048, 1)] * is_long_run()])
+def test_memory_streams_are_full_before_the_container(project, limit_mib, replicas):
+    single = {"image": "natsfleet", "command": "-js -m 8222", "ports": ["127.0.0.1:4222:4222"]}
+    config = config_of(project.folder, n1=single) if replicas == 1 else compose_config()
+    nodes = ["n1", "n2", "n3"][:replicas]
+    for node in nodes:
+        config["services"][node] |= dict.fromkeys(("mem_limit", "memswap_limit"), str(limit_mib * MIB))
+    project.up(config)
+    stream = {"name": "S", "subjects": ["s.*"], "storage": "memory", "num_replicas": replicas}
     for name, load in LOADS.items():
         with ExitStack() as stack:
             client = stack.enter_context(closing(Client()))
-            assert "error" not in client.request(b"$JS.API.STREAM.CREATE.S", json.dumps(config).encode())
+            assert "error" not in client.request(b"$JS.API.STREAM.CREATE.S", json.dumps(stream).encode())
             stall_ten_subscribers(client, stack, total_bytes=limit_mib * MIB // 5)
-            for batch in load():
-                client.socket.sendall(batch)
-                if (error := client.request(b"s.probe", bytes(MIB - len(REFUSE)), REFUSE)["error"])[
-                    "err_code"
-                ] != 10060:
-                    break
+            error = fill(client, load())
             stall_ten_subscribers(client, stack, total_bytes=limit_mib * MIB // 2)
+            assert not any(project.containers[node].was_out_of_memory() for node in nodes), name
             state = client.request(b"$JS.API.STREAM.INFO.S")["state"]
             print(f"{name}: {state['messages']} messages, {state['bytes'] // MIB} MiB")
-            assert (error["err_code"], container.was_out_of_memory()) == (10023, False), container.logs()
+            assert error["err_code"] == INSUFFICIENT_RESOURCES
             assert state["bytes"] > limit_mib * MIB // (50 if "each" in name else 16)
             assert client.request(b"$JS.API.STREAM.DELETE.S")["success"]
-    assert "memory streams are full" in container.logs()
+    assert any("memory streams are full" in project.containers[node].logs() for node in nodes)

@@ -108,6 +108,16 @@ impl Cache {
     }
 }
 
+/// Sizes the cache for a node's memory. If that is small, all other large blocks go back to the kernel when they are freed.
+pub(crate) fn fit_to_memory(cache_bytes: usize) {
+    enable_cache(cache_bytes);
+    #[cfg(target_env = "gnu")]
+    if cache_bytes < 2 * CACHED_BYTES.end() {
+        // SAFETY: the call has no preconditions. Without it, glibc raises this threshold to 32 MiB.
+        unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, *CACHED_BYTES.start() as i32) };
+    }
+}
+
 /// Lets the cache hold at least `bytes`. The caller must call `release_unused` from then on.
 pub(crate) fn enable_cache(bytes: usize) {
     CACHE.bytes_max.fetch_max(bytes, Ordering::Relaxed);

@@ -76,10 +76,11 @@ class SetCatchUpLimit(Operation, frozen=True):
 
 
 class SetMemoryLimits(Operation, frozen=True):
-    """Limit what memory streams take with their indexes, unless that is None, and the freed buffers kept for reuse."""
+    """Apply a `MemoryBudget`. With `streams_bytes` of None, only the reported size of memory streams is limited."""
 
     streams_bytes: int | None
     cache_bytes: int
+    uncommitted_bytes: int
 
 
 class StreamUsage(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,8 +15,8 @@ pub(crate) struct MemoryBudget {
     used_bytes: u64,
     /// The most that was used since `take_shrunk` last returned true.
     peak_bytes: u64,
-    /// A refusal has been logged, and the streams have not shrunk by a tenth since.
-    is_reported: bool,
+    /// What was used when a refusal was logged, until the streams have shrunk by a tenth.
+    reported_at: Option<u64>,
 }
 
 impl MemoryBudget {
@@ -29,7 +29,7 @@ impl MemoryBudget {
         let before = if bytes == 0 { self.footprints.remove(&group) } else { self.footprints.insert(group, bytes) };
         self.used_bytes = self.used_bytes + bytes - before.unwrap_or(0);
         self.peak_bytes = self.peak_bytes.max(self.used_bytes);
-        self.is_reported &= self.bytes_max.is_some_and(|bytes_max| self.used_bytes > bytes_max / 10 * 9);
+        self.reported_at = self.reported_at.filter(|&bytes| self.used_bytes >= bytes / 10 * 9);
     }
 
     /// Returns true once the streams have freed enough memory to be worth returning to the kernel.
@@ -44,7 +44,8 @@ impl MemoryBudget {
     /// Returns an error if `extra_bytes` do not fit, and passes the reason for the first refusal to `warn`.
     pub(crate) fn check(&mut self, extra_bytes: u64, warn: impl FnOnce(String)) -> Option<ApiError> {
         let bytes_max = self.bytes_max.filter(|&bytes_max| self.used_bytes + extra_bytes > bytes_max)?;
-        if !std::mem::replace(&mut self.is_reported, true) {
+        if self.reported_at.is_none() {
+            self.reported_at = Some(self.used_bytes);
             warn(format!(
                 "memory streams are full: with their indexes they take {} of the {} MiB that this node can spare; \
                  give it more memory, or set max_memory_store",

@@ -17,6 +17,8 @@ use crate::storage::wal::Raft;
 
 /// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
 const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
+/// The lowest threshold. The measure includes the committed entries that a leader keeps cached, so it must exceed those.
+const UNCOMMITTED_BYTES_MIN: usize = 6 << 20;
 /// Interval at which the consumer records of a rejected entry are proposed again.
 const RETRY_NS: u64 = 50_000_000;
 
@@ -29,15 +31,12 @@ pub(crate) struct Proposer {
     retry_due_ns: u64,
     /// Group, index and data of the entries of unreplicated memory streams, which bypass the WAL.
     memory_entries: Vec<(u32, u64, Vec<u8>)>,
+    uncommitted_bytes_max: usize,
     /// The format at which the cluster was finalized.
     format: Format,
     exchange: Arc<Exchange>,
     clock: Clock,
     events: Arc<EventQueue>,
-}
-
-fn can_propose(raft: &Raft, group: u32) -> bool {
-    raft.buffered_bytes(group) <= UNCOMMITTED_BYTES_MAX || raft.role(group) != Some(Role::Leader)
 }
 
 impl Proposer {
@@ -47,6 +46,7 @@ impl Proposer {
             rejected: BTreeSet::new(),
             retry_due_ns: 0,
             memory_entries: Vec::new(),
+            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             format: Format::V1,
             exchange,
             clock,
@@ -62,9 +62,18 @@ impl Proposer {
         self.format = format;
     }
 
+    /// Lowers the threshold for queueing entries on a node with little memory.
+    pub(crate) fn limit_uncommitted(&mut self, bytes: usize) {
+        self.uncommitted_bytes_max = bytes.clamp(UNCOMMITTED_BYTES_MIN, UNCOMMITTED_BYTES_MAX);
+    }
+
+    fn can_propose(&self, raft: &Raft, group: u32) -> bool {
+        raft.buffered_bytes(group) <= self.uncommitted_bytes_max || raft.role(group) != Some(Role::Leader)
+    }
+
     /// Returns true if a queued entry can be proposed now.
     pub(crate) fn has_work(&self, raft: &Raft) -> bool {
-        self.backlogged.iter().any(|&group| can_propose(raft, group))
+        self.backlogged.iter().any(|&group| self.can_propose(raft, group))
     }
 
     /// Returns when `propose_all` must run again if no input arrives.
@@ -98,7 +107,7 @@ impl Proposer {
     /// Proposes a stream's queued entries in order while its group has capacity.
     fn propose_queued(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
         while replicas.get(group).is_some_and(Replica::has_queued) {
-            if !can_propose(raft, group) {
+            if !self.can_propose(raft, group) {
                 self.backlogged.insert(group);
                 return;
             }

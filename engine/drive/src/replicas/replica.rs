@@ -129,7 +129,7 @@ impl Replica {
         !self.queued.is_empty()
     }
 
-    pub(super) fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued.iter().map(Vec::len).sum()
     }
 

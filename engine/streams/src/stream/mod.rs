@@ -168,8 +168,11 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Estimates the memory that a memory stream takes. It is 0 for a file stream.
     pub fn footprint_bytes(&self) -> u64 {
+        let bytes = || self.contents.store().footprint_bytes() + self.ingest.footprint_bytes();
         match self.config().storage {
-            Storage::Memory => self.contents.store().footprint_bytes() + self.ingest.footprint_bytes(),
+            Storage::Memory if self.setup().in_memory => bytes(),
+            // A replicated one has its blocks on disk, and each checkpoint takes a copy of the rest.
+            Storage::Memory => 2 * bytes(),
             Storage::File => 0,
         }
     }

@@ -32,7 +32,7 @@ enum Operation {
     EncryptionStatus {},
     SetBatchLimits { limits: BatchLimits },
     SetCatchUpLimit { max_bytes: usize },
-    SetMemoryLimits { streams_bytes: Option<u64>, cache_bytes: usize },
+    SetMemoryLimits { streams_bytes: Option<u64>, cache_bytes: usize, uncommitted_bytes: usize },
     SetRemoteUsage { streams: Vec<(u32, Option<StreamUsage>)> },
     AwaitUsage {},
     Rescue { group: u32, quorum: usize, for_ns: u64 },
@@ -158,9 +158,10 @@ impl StreamWorker {
             Operation::EncryptionStatus {} => return Ok(Some(self.reencryption.status())),
             Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
-            Operation::SetMemoryLimits { streams_bytes, cache_bytes } => {
+            Operation::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes } => {
+                self.proposer.limit_uncommitted(uncommitted_bytes);
                 self.replicas.memory_budget().set_limit(streams_bytes);
-                crate::allocator::enable_cache(cache_bytes);
+                crate::allocator::fit_to_memory(cache_bytes);
             }
             Operation::SetRemoteUsage { streams } => {
                 streams.into_iter().for_each(|(group, usage)| self.replicas.set_remote_usage(group, usage))
