@@ -11,10 +11,11 @@ FUZZ_SECONDS ?= 300
 # rebuild with `thin`.
 LTO ?= $(if $(filter lint,$(MAKECMDGOALS)),off,thin)
 BIN := $(VENV)/bin
+RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE up cluster wheel build test test-docker test-pythons oracle faults fuzz lint tools bench lock clean help check-prerequisites check-test-prerequisites
+.PHONY: FORCE up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -24,9 +25,12 @@ check-prerequisites:
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "natsfleet needs Python's venv module. Debian/Ubuntu: apt-get install python3-venv"; exit 1; }
 	@command -v cc >/dev/null || { echo "natsfleet needs a C compiler. Debian/Ubuntu: apt-get install build-essential"; exit 1; }
 	@command -v cargo >/dev/null || { echo "natsfleet needs Rust's cargo. Install Rust with rustup (the toolchain named 'stable'), or on Debian/Ubuntu: apt-get install cargo"; exit 1; }
+	@found=$$(cargo --version | cut -d' ' -f2); printf '%s\n' $(RUST_MIN) "$$found" | sort --check=quiet --version-sort || { echo "natsfleet needs Rust $(RUST_MIN) or newer, and cargo is $$found. Run: rustup update stable"; exit 1; }
 
-check-test-prerequisites: check-prerequisites
+check-test-prerequisites: check-lint-prerequisites
 	@test -x .tools/bin/prometheus-nats-exporter || command -v go >/dev/null || { echo "the tests need Go to build the NATS tools. Install it from https://go.dev/dl, or on Debian/Ubuntu: apt-get install golang"; exit 1; }
+
+check-lint-prerequisites: check-prerequisites
 	@cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 || { echo "the tests need rustfmt and clippy: rustup component add rustfmt clippy, or on Debian/Ubuntu: apt-get install rustfmt rust-clippy"; exit 1; }
 
 $(VENV)/.builder: requirements.lock | check-prerequisites
@@ -39,7 +43,7 @@ $(VENV)/.deps: requirements.lock $(VENV)/.builder
 	@touch $@
 
 $(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter thin-off,$(LTO)-$(shell cat $(VENV)/.native 2>/dev/null)),FORCE)
-	. $(BIN)/activate && CARGO_PROFILE_RELEASE_LTO=$(LTO) maturin develop --release --quiet --skip-install
+	. $(BIN)/activate && CARGO_PROFILE_RELEASE_LTO=$(LTO) maturin develop --release --skip-install $$(test -t 2 || echo --quiet)
 	@echo $(LTO) >$@
 
 FORCE: ;
@@ -85,9 +89,13 @@ wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for 
 	@rm -rf $(@D)/source/engine/target
 	@touch $@
 
-test: check-test-prerequisites ## Build, then run all checks and tests
+test: check-lint-prerequisites ## Build, then run the checks and the quick tests. Needs no root, Go or browser
+	@$(MAKE) --no-print-directory --jobs=2 build LTO=off
+	.ci/stages quick
+
+test-all: check-test-prerequisites ## Build, then run the tests that `make test` leaves out. Needs root
 	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
-	.ci/stages
+	.ci/stages rest
 
 test-docker: build tools wheel ## Run the container tests on this host's Docker engine instead of the stand-in. Needs root, and ports 4222 to 8225 free
 	$(BIN)/python -m pytest -q --docker -o faulthandler_timeout=0 $(addprefix tests/operations/test_,$(addsuffix .py,image compose compose_upgrade helm memory_limit))
@@ -117,7 +125,7 @@ fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node 
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.fuzz.live --seconds $(FUZZ_SECONDS)
 	engine/fuzz/run $(FUZZ_SECONDS)
 
-lint: check-test-prerequisites build ## Check formatting, lints, import contracts and repository rules
+lint: check-lint-prerequisites build ## Check formatting, lints, import contracts and repository rules
 	.ci/stages lint clippy
 
 tools: $(VENV)/.deps ## Install the pinned third-party tools that the tests use

@@ -11,6 +11,7 @@ import pytest
 
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.deployments import Deployment, deployment
+from tests.kit.features import FEATURES
 from tests.kit.mqtt import MqttClients, mqtt_clients
 from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
@@ -32,6 +33,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--docker", action="store_true", help="run containers on a Docker engine instead of the stand-in")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    for feature in FEATURES:
+        config.addinivalue_line("markers", f"{feature}: the tests of this feature")
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "server_kind" not in metafunc.fixturenames:
         return
@@ -47,8 +53,11 @@ def find_server_kinds(value: object) -> set[ServerKind]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark tests that are parametrized only with nats-server as `real`, and apply `--server-kind`."""
+    """Mark tests that are parametrized only with nats-server as `real`, add the features, and apply `--server-kind`."""
     for item in items:
+        for feature, pattern in FEATURES.items():
+            if pattern.search(item.nodeid):
+                item.add_marker(feature)
         parameters = list(item.callspec.params.values()) if hasattr(item, "callspec") else []
         if find_server_kinds(parameters) == {ServerKind.NATS_SERVER} and not item.get_closest_marker("mixed"):
             item.add_marker(pytest.mark.real)
@@ -69,7 +78,7 @@ def get_server_kind(item: pytest.Item) -> ServerKind | None:
 
 @pytest.fixture(autouse=True)
 def forbid_natsfleet_in_oracle_tests(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Fail a test marked `real` if it starts natsfleet, because it runs only in `make oracle` and not in `make test`."""
+    """Fail a test marked `real` if it starts natsfleet, because it runs only in `make oracle`."""
     if request.node.get_closest_marker("real"):
         monkeypatch.setattr("tests.kit.servers.warm_starts", lambda: pytest.fail("starts natsfleet: mark it `mixed`"))
 

@@ -62,7 +62,6 @@ def test_every_text_file_ends_with_one_newline() -> None:
 
 
 def test_every_module_has_a_docstring() -> None:
-    """Ruff's D1 rules cover public classes and functions."""
     undocumented = [
         path
         for path in paths("services", "bench", "spec", "tests", suffix=".py")

@@ -152,7 +152,7 @@ impl Streams {
         self.inner.events(max).into_iter().map(|event| to_python(py, event)).collect()
     }
 
-    /// Opens or creates a stream. The response lists its consumers.
+    /// Opens or creates a stream.
     fn open_stream(
         &self,
         identity: StreamIdentity,
@@ -242,7 +242,7 @@ impl Streams {
         self.inner.meta_stored(index, state);
     }
 
-    /// Checkpoints all streams and stops the thread.
+    /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.
     fn stop(&mut self, py: Python<'_>) {
         py.detach(|| self.inner.stop());
     }

@@ -1,7 +1,7 @@
 """Nkeys: base32-encoded Ed25519 keys with a type prefix and a checksum.
 
 The `nkeys` package is used only for signing, since it neither validates seed checksums nor verifies with a bare public
-key. Curve key encryption and private (`P`) keys are not implemented; the protocol does not carry them.
+key. `sealing` encrypts with curve keys. Private (`P`) keys are not implemented; the protocol does not carry them.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ COMPATIBLE_RELEASE: Final = "2.15.1"
 """The nats-server release that natsfleet is compatible with."""
 
 PRODUCT: Final = "natsfleet"
-PRODUCT_VERSION: Final = "0.1.0"
-"""natsfleet's version. A test checks it against the package metadata."""
+PRODUCT_VERSION: Final = "0.3.0"
+"""natsfleet's version. spec/generate.py copies it from pyproject.toml."""
 
 STORE_FORMAT_MAX: Final = 3
 """The newest stored format that this build can read (docs/formats.md)."""

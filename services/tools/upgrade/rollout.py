@@ -182,7 +182,9 @@ class Rollout:
             if not self._tolerances.unchecked_config:
                 self._deployment.check_config(node, build)
         except CommandError as error:
-            raise _BuildError(f"{build} rejects the configuration of {node.handle}: {error}") from None
+            raise _BuildError(
+                f"{build} did not start, or rejects the configuration of {node.handle}: {error}"
+            ) from None
         return f"version {info['version']}"
 
     def _replace(self, node: Node, build: str) -> None:

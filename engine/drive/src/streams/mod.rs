@@ -110,7 +110,7 @@ impl Streams {
         self.events.take(max)
     }
 
-    /// Opens or creates a stream. The response lists its consumers, and a role event follows.
+    /// Opens or creates a stream. A role event follows the response.
     pub fn open_stream(&self, setup: StreamSetup, config: String, placement: Placement, request_id: u64) {
         self.exchange.submit(Command::OpenStream { setup, config, placement, request_id });
     }
@@ -192,7 +192,7 @@ impl Streams {
         self.exchange.submit(Command::MetaStored { index, state });
     }
 
-    /// Checkpoints all streams and stops the thread.
+    /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.
     pub fn stop(&mut self) {
         self.exchange.stop();
         if let Some(thread) = self.thread.take() {
