@@ -388,7 +388,7 @@ def render_all() -> dict[Path, str]:
         Path("services/shared/wire/close_reasons.py"): render_python_reasons(reasons),
         Path("services/shared/wire/errors.py"): render_python_errors(reasons, texts),
         Path("engine/core/src/protocol/errors.rs"): render_rust_errors(reasons, texts),
-        Path("services/jetstream_node/api/calls.py"): render_python_calls(ROOT / CALLS),
+        Path("services/jetstream_node/api/serving/endpoint_table.py"): render_python_calls(ROOT / CALLS),
         RELEASE: render_with_version(RELEASE, before='PRODUCT_VERSION: Final = "'),
         HELM_VALUES: render_with_version(HELM_VALUES, before="tag: "),
     }

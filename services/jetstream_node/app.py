@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
+from services.jetstream_node.main_loop import JetStreamService
 from services.jetstream_node.resources import open_resources
-from services.jetstream_node.service import JetStreamService
 from services.jetstream_node.standby import run_standby
 from services.jetstream_node.storage.directory import describe_denied_access
 from services.jetstream_node.storage.encryption import DecryptionError

@@ -7,20 +7,20 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.jetstream_node.api.assignments import StreamAssigner
-from services.jetstream_node.api.backup_handlers import BackupHandlers
-from services.jetstream_node.api.cluster_handlers import ClusterHandlers
-from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
-from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
-from services.jetstream_node.api.dispatcher import ApiDispatcher, map_handlers
-from services.jetstream_node.api.engine_reads import EngineReads
-from services.jetstream_node.api.import_handler import ImportHandler
+from services.jetstream_node.api.handlers.backups import BackupHandlers
+from services.jetstream_node.api.handlers.cluster import ClusterHandlers
+from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
+from services.jetstream_node.api.handlers.dead_letter_check import DeadLetterCheck
+from services.jetstream_node.api.handlers.rescue import RescueHandler
+from services.jetstream_node.api.handlers.stream_import import ImportHandler
+from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
-from services.jetstream_node.api.parking import RequestParking
-from services.jetstream_node.api.rescue_handler import RescueHandler
-from services.jetstream_node.api.routing import RequestRouter
-from services.jetstream_node.api.server import ApiServer
-from services.jetstream_node.api.stream_handlers import StreamHandlers
+from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, map_handlers
+from services.jetstream_node.api.serving.engine_reads import EngineReads
+from services.jetstream_node.api.serving.parking import RequestParking
+from services.jetstream_node.api.serving.routing import RequestRouter
+from services.jetstream_node.api.serving.server import ApiServer
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.cluster.account_loading import AccountLoading
 from services.jetstream_node.cluster.info import ClusterContext

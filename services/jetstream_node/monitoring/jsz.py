@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
-from services.jetstream_node.api.request import build_consumer_info
+from services.jetstream_node.api.handlers.request import build_consumer_info
 from services.jetstream_node.schema.config import API_LEVEL, render_config
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.queries import ConsumerView, StreamView

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
-from services.router.monitoring import accountz, accstatz, connz, subsz
+from services.router.monitoring.pages import accountz, accstatz, connz, subsz
+from services.router.monitoring.pages.varz import ActiveConfig
 from services.router.monitoring.sources import MonitoringSources
-from services.router.monitoring.varz import ActiveConfig
 from services.shared.accounts.registry import jetstream_limits_by_account
 from services.shared.config.export_index import AccountExports
 from services.shared.config.options.accounts import AccountOptions

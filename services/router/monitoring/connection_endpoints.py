@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any, Final
 
 from services.router.connections.info_updates import encode_info_update
-from services.router.monitoring import connz
-from services.router.monitoring.certificates import render_certificates
+from services.router.monitoring.pages import connz
+from services.router.monitoring.pages.certificates import render_certificates
+from services.router.monitoring.pages.subscriptions import render_subscriptions
+from services.router.monitoring.pages.user_info import user_info
 from services.router.monitoring.sources import MonitoringSources
-from services.router.monitoring.subscriptions import render_subscriptions
-from services.router.monitoring.user_info import user_info
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.subjects.tokens import overlap
 from services.shared.system.requests import DONE, Endpoint, EndpointError, Request

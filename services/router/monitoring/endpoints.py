@@ -9,11 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
-from services.router.monitoring import healthz, nodez, process, standalone, varz
 from services.router.monitoring.account_endpoints import AccountEndpoints
-from services.router.monitoring.certificates import certificate_expiries
 from services.router.monitoring.connection_endpoints import ConnectionEndpoints
-from services.router.monitoring.explain_endpoints import ExplainEndpoints
+from services.router.monitoring.explain.endpoints import ExplainEndpoints
+from services.router.monitoring.pages import healthz, nodez, process, standalone, varz
+from services.router.monitoring.pages.certificates import certificate_expiries
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
@@ -244,7 +244,7 @@ class RouterEndpoints:
 
     def _route_statistics(self, peers: Sequence[Peer]) -> list[dict[str, Any]]:
         # Lazy import: only needed with routes.
-        from services.router.monitoring import routez
+        from services.router.monitoring.pages import routez
 
         return routez.statistics(
             routez.build_rows(peers, self._sources.engine.views, compression=self._cluster.compression.mode)
@@ -252,7 +252,7 @@ class RouterEndpoints:
 
     def _gateway_statistics(self, clusters: RemoteClusters) -> list[dict[str, Any]]:
         # Lazy import: only needed with gateways.
-        from services.router.monitoring.gatewayz import gateway_traffic
+        from services.router.monitoring.pages.gatewayz import gateway_traffic
 
         return gateway_traffic(clusters, self._sources.engine.views.gateways())
 
@@ -263,8 +263,8 @@ class RouterEndpoints:
         if not peers:
             return standalone.routez(server_id=sources.server_id, server_name=name, now_ns=sources.wall_ns())
         # Lazy import: only needed with routes.
-        from services.router.monitoring import routez
-        from services.router.monitoring.connz import Clock
+        from services.router.monitoring.pages import routez
+        from services.router.monitoring.pages.connz import Clock
 
         clock = Clock(engine_ns=sources.engine.totals()["now_ns"], wall_ns=sources.wall_ns())
         options, subs = request.options, dict[int, list[SubscriptionView]]()
@@ -295,7 +295,7 @@ class RouterEndpoints:
         if not peers:
             return standalone.leafz(server_id=sources.server_id, now_ns=sources.wall_ns())
         # Lazy import: only needed with leafnodes.
-        from services.router.monitoring import leafz
+        from services.router.monitoring.pages import leafz
 
         views = [view for view in sources.engine.views.leafnodes() if view.cid in peers]
         modes = sources.engine.views.compressions([view.cid for view in views])
@@ -314,8 +314,8 @@ class RouterEndpoints:
         if clusters is None:
             return page
         # Lazy import: only needed with gateways.
-        from services.router.monitoring import gatewayz
-        from services.router.monitoring.connz import Clock
+        from services.router.monitoring.pages import gatewayz
+        from services.router.monitoring.pages.connz import Clock
 
         clock = Clock(engine_ns=sources.engine.totals()["now_ns"], wall_ns=sources.wall_ns())
         names = gatewayz.AccountNames(

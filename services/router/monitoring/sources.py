@@ -23,7 +23,7 @@ from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
-    from services.router.monitoring.node_counters import Counters
+    from services.router.monitoring.routers.node_counters import Counters
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
 

@@ -20,7 +20,7 @@ from services.shared.telemetry.log import Logger
 if TYPE_CHECKING:
     from services.router.leafnodes.outages import RemoteOutages
     from services.router.leafnodes.shared_domain import SharedDomain
-    from services.router.monitoring.siblings import Siblings
+    from services.router.monitoring.routers.siblings import Siblings
     from services.router.role_links.jetstream_link import JetStreamLink
     from services.shared.accounts.jwt_relay import AccountRelay
     from services.shared.cluster.gateways.service import GatewayService
@@ -62,7 +62,7 @@ class NodeRoles:
         self, nursery: trio.Nursery, system: SystemService, on_cluster: Callable[[AdvertisedCluster], None]
     ) -> None:
         """Share monitoring data and the advertised cluster with the node's other routers."""
-        from services.router.monitoring.siblings import Siblings
+        from services.router.monitoring.routers.siblings import Siblings
 
         self._siblings = Siblings(self._engine, report=system.report, on_cluster=on_cluster, log=self._log)
         self._siblings.on_api_forwarding = self.on_api_forwarding

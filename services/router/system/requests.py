@@ -20,7 +20,7 @@ from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
     from services.router.monitoring.endpoints import RouterEndpoints
-    from services.router.monitoring.siblings import Siblings
+    from services.router.monitoring.routers.siblings import Siblings
     from services.shared.system.requests import Requester
 
 SERVER_ENDPOINTS: Final = (
@@ -164,8 +164,8 @@ class SystemRequests:
             await self._handle_with_siblings(event, siblings)
 
     async def _handle_with_siblings(self, event: Delivery, siblings: Siblings) -> None:
-        from services.router.monitoring.merge import MERGED_ENDPOINTS, MergedRequest
-        from services.router.monitoring.siblings import Query
+        from services.router.monitoring.routers.merge import MERGED_ENDPOINTS, MergedRequest
+        from services.router.monitoring.routers.siblings import Query
 
         request = self._parse_request(event)
         if request.endpoint not in MERGED_ENDPOINTS or not request.requester.reply:

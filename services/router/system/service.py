@@ -43,7 +43,7 @@ from services.shared.wire.json_text import encode_json
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
     from services.router.monitoring.endpoints import RouterEndpoints
-    from services.router.monitoring.siblings import Query, Report, Siblings
+    from services.router.monitoring.routers.siblings import Query, Report, Siblings
     from services.router.monitoring.sources import MonitoringSources
     from services.router.system.latency_reporter import LatencyReporter
     from services.router.system.profile_requests import ProfileRequests
@@ -206,7 +206,7 @@ class SystemService:
     async def _count_in_siblings(self, body: bytes) -> list[bytes]:
         if self._siblings is None:
             return []
-        from services.router.monitoring.siblings import Query
+        from services.router.monitoring.routers.siblings import Query
 
         return await self._siblings.query(Query(endpoint=NSUBS, body=body))
 
@@ -317,8 +317,8 @@ class SystemService:
 
     def report(self, query: Query) -> Report:
         """Build this router's part of a response that a sibling router is aggregating."""
-        from services.router.monitoring.node_counters import Counters
-        from services.router.monitoring.siblings import Report
+        from services.router.monitoring.routers.node_counters import Counters
+        from services.router.monitoring.routers.siblings import Report
         from services.shared.system.requests import Requester
 
         local = replace(self._sources(), siblings=tuple)
@@ -405,7 +405,7 @@ class SystemService:
         return response
 
     def _account_stats(self, name: str, view: AccountView, leafnodes: int) -> dict[str, Any]:
-        from services.router.monitoring.accstatz import connections_event
+        from services.router.monitoring.pages.accstatz import connections_event
 
         return connections_event(
             view,

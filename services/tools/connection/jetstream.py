@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.jetstream_node.api.import_handler import Fragment, ImportBatch
+from services.jetstream_node.api.handlers.stream_import import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
 from services.jetstream_node.schema.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from services.jetstream_node.api.import_handler import ImportBatch
+from services.jetstream_node.api.handlers.stream_import import ImportBatch
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.config.options.jetstream import JetStreamLimits

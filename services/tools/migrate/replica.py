@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from services.jetstream_node.api.import_handler import ImportBatch
+from services.jetstream_node.api.handlers.stream_import import ImportBatch
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
 from services.jetstream_node.schema.fields import JsonObject

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.api import bodies
+from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.backup.archive import END, MAGIC, encode_entry
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement

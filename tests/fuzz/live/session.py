@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from typing import Final, Literal, TypeAlias
 
-from services.jetstream_node.api import calls
+from services.jetstream_node.api.serving import endpoint_table as calls
 from services.router.mqtt.records import State, SubscriptionList
 from services.shared.process.role_plan import JETSTREAM_ROLE
 from services.shared.role_link.handover import FIRST_LINK_CID

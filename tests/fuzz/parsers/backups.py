@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from services.jetstream_node.api.import_handler import ImportBatch, decode_import
+from services.jetstream_node.api.handlers.stream_import import ImportBatch, decode_import
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
 from services.jetstream_node.backup.consumers import SavedConsumer, build_restore_commands, build_set_state_command
 from services.jetstream_node.backup.loader import find_source_positions

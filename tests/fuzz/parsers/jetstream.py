@@ -12,9 +12,10 @@ from typing import Any, Final
 
 import msgspec
 
-from services.jetstream_node.api import bodies, request_handoff
-from services.jetstream_node.api.read_scope import ReadScope
-from services.jetstream_node.api.request_info import parse_client, parse_requester_account
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.read_scope import ReadScope
+from services.jetstream_node.api.handlers.request_info import parse_client, parse_requester_account
+from services.jetstream_node.api.serving import request_handoff
 from services.jetstream_node.consumers import validation as consumers
 from services.jetstream_node.consumers.dead_letters import parse_target
 from services.jetstream_node.meta import entries

@@ -21,8 +21,8 @@ from services.monitor.system.raw_json import indent_json
 from services.monitor.web.endpoints import ENDPOINTS
 from services.monitor.web.query import QueryError
 from services.resolver.parser import Message, MessageParser
-from services.router.monitoring import accstatz, connz, subsz
-from services.router.monitoring.merge import MergedRequest
+from services.router.monitoring.pages import accstatz, connz, subsz
+from services.router.monitoring.routers.merge import MergedRequest
 from services.router.mqtt.errors import StoreError
 from services.router.mqtt.records import State, SubscriptionList, decode_record
 from services.router.system.trace_event import parse_headers

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from services.jetstream_node.api.read_scope import ReadScope
+from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.backup.adaptation import adapt_consumers
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.meta.placement import Candidate, select_peers

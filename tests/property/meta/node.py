@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
+from services.jetstream_node.lifecycle import JetStreamNode
 from services.jetstream_node.memory_budget import MemoryBudget
-from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.resources import NodeResources
 from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.storage.encryption import FileKeys

@@ -22,7 +22,8 @@ from unittest.mock import patch
 import trio
 import trio.testing
 
-from services.jetstream_node.api import meta_leader, server
+from services.jetstream_node.api.meta_leader import duties as meta_leader
+from services.jetstream_node.api.serving import server
 from services.jetstream_node.cluster import leaders, membership
 from services.jetstream_node.storage import meta_store
 from services.shared.engine.events import Delivery

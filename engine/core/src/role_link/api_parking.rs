@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::monitoring::Event;
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
 
-/// The limits of `services/jetstream_node/api/request_handoff.py`.
+/// The limits of `services/jetstream_node/api/serving/request_handoff.py`.
 const RETENTION_NS: u64 = 5_000_000_000;
 const REQUESTS_MAX: usize = 1024;
 pub(super) const REQUEST_BYTES_MAX: usize = 16 << 10;

@@ -18,7 +18,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
-    from services.router.monitoring.siblings import CountsChanged, Siblings
+    from services.router.monitoring.routers.siblings import CountsChanged, Siblings
 
 _FIRST_ROUTER: Final = ""
 """The source of all remote counts in an additional router."""
@@ -117,8 +117,8 @@ class AccountLimits:
     async def _list(self, account: str, body: bytes) -> bytes:
         if self._siblings is None:
             return self._router.respond(account, body)
-        from services.router.monitoring.merge import MergedRequest
-        from services.router.monitoring.siblings import Query
+        from services.router.monitoring.routers.merge import MergedRequest
+        from services.router.monitoring.routers.siblings import Query
 
         merged = MergedRequest("ACCOUNT.CONNZ", body)
         others = await self._siblings.query(Query(endpoint="ACCOUNT.CONNZ", account=account, body=merged.body))

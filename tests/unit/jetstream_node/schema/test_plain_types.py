@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from services.jetstream_node.api import bodies
+from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, from_json
 from services.jetstream_node.schema.errors import ApiError

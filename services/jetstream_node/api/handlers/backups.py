@@ -1,0 +1,171 @@
+"""Handlers for `STREAM.SNAPSHOT` and `STREAM.RESTORE`."""
+
+from __future__ import annotations
+
+from typing import IO
+
+from msgspec.structs import replace
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.read_scope import ReadScope
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.api.handlers.request_info import parse_client
+from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.backup.archive import read_entry
+from services.jetstream_node.backup.consumers import build_restore_commands
+from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.rpc import messages
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.decoding import decode, is_empty
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.storage import queries
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import validation
+from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import is_too_long
+from services.shared.subjects.tokens import has_wildcard, is_valid_subject
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json
+
+
+class BackupHandlers:
+    """Validates backup requests and starts their transfers."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        assigner: StreamAssigner,
+        rpc: PeerRpc,
+        backups: BackupTransfers,
+        capacity: Capacity,
+        settings: NodeSettings,
+    ) -> None:
+        self._store = store
+        self._assigner = assigner
+        self._rpc = rpc
+        self._backups = backups
+        self._capacity = capacity
+        self._settings = settings
+
+    async def snapshot(self, request: Request) -> JsonObject:
+        """Start a backup. Its chunks are sent after the response."""
+        if is_empty(request.body):
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        stream = request.stream()
+        params = decode(request.body, bodies.Snapshot, strict=self._settings.options.strict)
+        deliver = params.deliver_subject
+        if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
+            raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
+        chunk_bytes = min(max(params.chunk_size or 128 << 10, 1 << 10), 1 << 20)
+        window_bytes = min(max(params.window_size or 8 << 20, chunk_bytes), 32 << 20)
+        state = await self._query_readable_state(stream, request.read_scope)
+        self._backups.send(
+            request.account,
+            stream,
+            state,
+            client=parse_client(request.headers, account=request.account.name),
+            deliver=deliver,
+            chunk_bytes=chunk_bytes,
+            window_bytes=window_bytes,
+            consumers=not params.no_consumers,
+        )
+        return {"config": render_config(stream.config), "state": state}
+
+    async def _query_readable_state(self, stream: Stream, scope: ReadScope) -> JsonObject:
+        """Return the state, whose last sequence ends the backup. Raise ApiError unless the user may read all of it."""
+        if scope.is_unrestricted:
+            return (await self._store.query(stream.group, queries.Info())).state
+        scope.check_lookup(">")
+        view = await self._store.query(stream.group, queries.Info(subjects_filter=">"))
+        subjects = view.state.pop("subjects", ())
+        if len(subjects) < view.total:
+            scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
+        scope.check_stored(subjects)
+        return view.state
+
+    async def restore(self, request: Request) -> JsonObject:
+        """Start a restore and return the subject to which the client uploads the backup."""
+        if is_empty(request.body):
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.Restore, strict=self._settings.options.strict)
+        request.read_scope.check_unrestricted("a restore, which can also create consumers,")
+        account, name = request.account, request.args[0]
+        config = replace(params.config.to_config(), name=params.config.name or name)
+        validation.check_name(config, name)
+        self._validate(account, config)
+
+        async def on_received(spool: IO[bytes]) -> bytes:
+            return await self._restore_stream(
+                account, config, spool, state=params.state, now=request.now, reply=request.reply
+            )
+
+        client = parse_client(request.headers, account=account.name)
+        return {"deliver_subject": self._backups.receive(account, config.name, on_received, client=client)}
+
+    def _validate(self, account: Account, config: StreamConfig) -> StreamConfig:
+        """Return the normalized configuration. Raise ApiError if the stream cannot be created at the moment."""
+        config = validation.normalize_config(config, limits=self._settings.options.limits, account=account)
+        self._capacity.check_stream(account, config, replacing=account.streams.get(config.name))
+        if config.name in account.streams:
+            raise ApiError(ErrorCode.RESTORE_NAME_IN_USE)
+        validation.check_replicas(config, standalone=self._settings.standalone)
+        validation.check_subject_overlap(config, account.overlap_candidates(config))
+        return config
+
+    async def _restore_stream(
+        self, account: Account, config: StreamConfig, spool: IO[bytes], *, state: object, now: str, reply: bytes
+    ) -> bytes:
+        """Create a stream from an uploaded backup and return the response to the final chunk."""
+        try:
+            async with self._assigner.lock:
+                # Streams and limits may have changed during the upload.
+                config = self._validate(account, config)
+                stream = await self._assigner.create(
+                    account, config, created=now, restoring=self._backups.incarnation, reply=reply
+                )
+            try:
+                await self._load_backup(account, stream, spool, state=state, now=now)
+                await self._assigner.finish_restore(account, stream)
+            except ApiError:
+                async with self._assigner.lock:
+                    if account.streams.get(stream.name) is stream:
+                        await self._assigner.delete(account, stream)
+                raise
+            response = await self._assigner.finish_create(account, stream, now=now, versions=True)
+        except ApiError as error:
+            response = {"error": error.to_json()}
+        return encode_json({"type": "io.nats.jetstream.api.v1.stream_create_response", **response})
+
+    async def _load_backup(
+        self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str
+    ) -> None:
+        """Send the messages and consumers of a backup to the stream's leader."""
+        config, used, loaded_bytes = stream.config, await self._fetch_usage(account), 0
+
+        async def store(entries: bytes) -> None:
+            nonlocal loaded_bytes
+            if (first := read_entry(entries)) is not None and first.name:
+                if first.seq < config.first_seq:
+                    raise ValueError(f"message sequence {first.seq} is below first_seq {config.first_seq}")
+                # Archive entries are about the size of stored messages. The exact size is checked at the end.
+                loaded_bytes += len(entries)
+                size = min(loaded_bytes, config.max_bytes) if config.max_bytes > 0 else loaded_bytes
+                self._capacity.check_restore(account, config, size, used)
+            await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
+
+        consumers = await self._backups.load(store, spool, state)
+        used = await self._fetch_usage(account)
+        self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
+        for command in build_restore_commands(consumers, config, now=now):
+            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(command))
+        await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
+
+    async def _fetch_usage(self, account: Account) -> dict[int, int]:
+        """Return the stored bytes, by group, of the streams that share a limit with the account."""
+        usage = await self._rpc.call_leaders(self._capacity.competing_groups(account), messages.GetUsage())
+        return {group: item.bytes for group, item in usage.items()}

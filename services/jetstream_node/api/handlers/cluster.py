@@ -1,0 +1,169 @@
+"""API handlers for leader stepdown, peer replacement, moves and server removal."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.roster import peer_id
+from services.jetstream_node.cluster.stepdown import choose_transferee
+from services.jetstream_node.meta import entries
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.schema.decoding import decode, decode_optional
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.settings import NodeSettings
+from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class ClusterHandlers:
+    """Validates and executes cluster administration requests."""
+
+    def __init__(
+        self,
+        reconciler: Reconciler,
+        meta: MetaStore,
+        assigner: StreamAssigner,
+        registry: Registry,
+        nodes: Membership,
+        settings: NodeSettings,
+    ) -> None:
+        self._reconciler = reconciler
+        self._meta = meta
+        self._assigner = assigner
+        self._registry = registry
+        self._nodes = nodes
+        self._settings = settings
+
+    async def step_down(self, request: Request) -> JsonObject:
+        """Transfer leadership of a stream and its consumers to another node."""
+        stream = request.stream()
+        if len(stream.assignment.peers) > 1:
+            self._transfer_leadership(request, stream.group, stream.assignment.peers)
+        return {"success": True}
+
+    async def step_down_consumer(self, request: Request) -> JsonObject:
+        """Step down as leader of the stream, because consumers share their stream's Raft group."""
+        request.consumer()
+        return await self.step_down(request)
+
+    async def step_down_meta(self, request: Request) -> JsonObject:
+        """Transfer leadership of the meta group to another node."""
+        self._transfer_leadership(request, META, tuple(self._meta.machine.nodes))
+        return {"success": True}
+
+    def _transfer_leadership(self, request: Request, group: int, members: tuple[int, ...]) -> None:
+        params = decode_optional(request.body, bodies.StepDown, strict=self._settings.options.strict)
+        online = [announcement for announcement in self._nodes.online_nodes() if announcement.node_id in members]
+        self._reconciler.transfer_leadership(
+            group, choose_transferee(params.placement, online, leader=self._nodes.local.node_id)
+        )
+
+    async def replace_peer(self, request: Request) -> JsonObject:
+        """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
+        async with self._assigner.lock:
+            stream = request.stream()
+            node_id = self._find_node_id(params.peer)
+            if node_id not in stream.assignment.peers:
+                raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+            await self._assigner.replace_peer(request.account, stream, node_id, now=request.now)
+        return {"success": True}
+
+    def _find_node_id(self, peer: str) -> int:
+        """Return the ID of the node with this server name or peer ID, or 0 if there is none."""
+        nodes = self._meta.machine.nodes.values()
+        return next((node.node_id for node in nodes if peer in (node.name, peer_id(node.name))), 0)
+
+    async def cancel_move(self, request: Request) -> JsonObject:
+        """Restore the peers and configuration that a stream had before its current move."""
+        async with self._assigner.lock:
+            stream = request.stream()
+            origin = stream.assignment.origin
+            if origin is None:
+                raise ApiError(ErrorCode.NO_RECONFIGURATION)
+            await self._assigner.update(request.account, stream, origin.config, now=request.now, peers=origin.peers)
+        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+
+    async def move_account_stream(self, request: Request) -> JsonObject:
+        """Move any account's stream off a server, or off its first peer if the request names none."""
+        params = decode_optional(request.body, bodies.MoveStream, strict=self._settings.options.strict)
+        async with self._assigner.lock:
+            request = self._in_named_account(request)
+            stream = request.stream()
+            node_id = self._find_source(params) if params.server else stream.assignment.peers[0]
+            if node_id not in stream.assignment.peers:
+                raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+            await self._assigner.move_off(request.account, stream, node_id, params.tags, now=request.now)
+        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+
+    def _find_source(self, params: bodies.MoveStream) -> int:
+        node_id = self._find_node_id(params.server)
+        is_in_cluster = params.cluster in ("", self._nodes.cluster_of(node_id))
+        if not node_id or not is_in_cluster or params.domain not in ("", self._settings.domain):
+            raise ApiError(ErrorCode.SERVER_NOT_MEMBER)
+        return node_id
+
+    async def cancel_account_move(self, request: Request) -> JsonObject:
+        """Cancel the move of any account's stream."""
+        return await self.cancel_move(self._in_named_account(request))
+
+    def _in_named_account(self, request: Request) -> Request:
+        """Convert a request whose subject names an account and a stream into that account's own request."""
+        account = next(
+            (account for account in self._registry.accounts.values() if account.name == request.args[0]), None
+        )
+        if account is None:
+            raise ApiError(ErrorCode.ACCOUNT_NOT_FOUND)
+        return replace(request, account=account, args=request.args[1:])
+
+    async def replace_consumer_peer(self, request: Request) -> JsonObject:
+        """Reject a valid request for lack of a replacement: every peer of a stream holds its consumers."""
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
+        if not params.peer:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        stream, _ = request.consumer()
+        if self._find_node_id(params.peer) not in stream.assignment.peers:
+            raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+        raise ApiError(ErrorCode.PEER_REMAP_FAILED)
+
+    async def remove_server(self, request: Request) -> JsonObject:
+        """Remove a node from the meta group and reassign its streams where possible."""
+        async with self._assigner.lock:
+            node_id = self._parse_server(request)
+            await self._meta.commit(entries.RemoveNode(node_id))
+            await self._assigner.evacuate(node_id, removed=True, now=request.now)
+        return {"success": True}
+
+    async def evacuate_server(self, request: Request) -> JsonObject:
+        """Move a node's streams to other nodes, leaving it in the meta group."""
+        async with self._assigner.lock:
+            await self._assigner.evacuate(self._parse_server(request), removed=False, now=request.now)
+        return {"success": True}
+
+    def _parse_server(self, request: Request) -> int:
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.RemoveServer, strict=self._settings.options.strict)
+        node_id = self._find_node_id(params.peer_id or params.peer)
+        if not node_id:
+            raise ApiError(ErrorCode.SERVER_NOT_MEMBER)
+        return node_id
+
+    async def purge_account(self, request: Request) -> JsonObject:
+        """Delete all streams of an account."""
+        async with self._assigner.lock:
+            for account, stream in list(self._registry.by_group.values()):
+                if account.name == request.args[0]:
+                    await self._assigner.delete(account, stream)
+        return {"initiated": True}

@@ -1,0 +1,274 @@
+"""Handlers for the `CONSUMER.*` API."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.dead_letter_check import DeadLetterCheck
+from services.jetstream_node.api.handlers.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
+from services.jetstream_node.consumers import sourcing, validation
+from services.jetstream_node.consumers.index import ConsumerIndex
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.schema.config import with_api_level
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.errors import ApiError, invalid_json
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.sourcing.identity import check_identity
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.queries import ConsumerView, RaftStatus
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import advisories
+from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import short_hash
+from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.quote import quote
+from services.shared.wire.times import ZERO_TIME
+
+ACTIONS: Final = ("", "create", "update")
+
+
+class ConsumerHandlers:
+    """Validates and executes consumer requests."""
+
+    __slots__ = ("_capacity", "_dead_letters", "_info_builder", "_lifecycle", "_machine", "_settings", "_store")
+
+    def __init__(
+        self,
+        lifecycle: StreamLifecycle,
+        store: StreamStore,
+        *,
+        info_builder: InfoBuilder,
+        capacity: Capacity,
+        settings: NodeSettings,
+        dead_letters: DeadLetterCheck,
+        machine: MetaStateMachine,
+    ) -> None:
+        self._machine = machine
+        self._lifecycle = lifecycle
+        self._store = store
+        self._info_builder = info_builder
+        self._capacity = capacity
+        self._dead_letters = dead_letters
+        self._settings = settings
+
+    async def create(self, request: Request) -> JsonObject:
+        """Create or update a consumer. The subject may carry its name and filter subject."""
+        params = self._parse_create(request)
+        config = params.config
+        rest = request.args[1:]
+        if rest:
+            name, subject = rest[0], ".".join(rest[1:])
+            if config.durable_name and config.durable_name != name:
+                raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
+            if subject and config.filter_subjects:
+                raise ApiError(ErrorCode.FILTERS_WITH_SUBJECT_API)
+            if subject and config.filter_subject != subject:
+                raise ApiError(ErrorCode.FILTER_SUBJECT_MISMATCH)
+            config = replace(config, name=name)
+        elif config.durable_name:
+            raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
+        return await self._create(request, replace(params, config=config))
+
+    async def create_durable(self, request: Request) -> JsonObject:
+        """Handle the legacy `CONSUMER.DURABLE.CREATE` request."""
+        params = self._parse_create(request)
+        config = params.config
+        if not config.durable_name:
+            raise ApiError(ErrorCode.DURABLE_NAME_REQUIRED)
+        if config.durable_name != request.args[1]:
+            raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
+        config = replace(config, name=config.durable_name)
+        return await self._create(request, replace(params, config=config))
+
+    def _parse_create(self, request: Request) -> bodies.CreateConsumer:
+        params = decode(request.body or b"{}", bodies.CreateConsumer, strict=self._settings.options.strict)
+        action = params.action
+        if action not in ACTIONS:
+            raise invalid_json(f"unknown consumer action: {quote(action)}")
+        if params.stream_name != request.args[0]:
+            raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
+        name = request.args[1] if len(request.args) > 1 else params.config.name
+        if "/" in name or "\\" in name:
+            raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
+        return params
+
+    async def _create(self, request: Request, params: bodies.CreateConsumer) -> JsonObject:
+        config, action = params.config, params.action
+        if config.num_replicas > 1 and (self._settings.standalone or config.direct):
+            raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
+        account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
+        token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
+        check_identity(stream, config, request.headers)
+        if self._machine.store_format == 1:
+            config = sourcing.adapt_to_format_1(config, stream=stream)
+        config = sourcing.adapt_config(config, stream=stream, token=token)
+        await self._dead_letters.check(account, stream, config)
+        name = config.name or token
+        existing, index = stream.consumers.get(name), self._lifecycle.consumer_index(stream)
+        config = validation.normalize_config(
+            config,
+            stream=stream.config,
+            limits=self._effective_limits(account, stream),
+            pedantic=params.pedantic,
+            existing=existing.config if existing else None,
+        )
+        read_scope.check_consumer(config, stream.config)
+        if existing is None:
+            if action == "update":
+                raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
+            if not (config.direct or config.sourcing):
+                self._capacity.check_consumer(account, stream, index.counted)
+            _check_workqueue(stream, index, config, name=name, is_new=True)
+        else:
+            read_scope.check_consumer(existing.config, stream.config)
+            if action == "create" and existing.config != config:
+                raise ApiError(ErrorCode.CONSUMER_EXISTS)
+            bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)
+            _check_workqueue(stream, index, config, name=name, is_new=False)
+            config = validation.validate_update(existing.config, config, bound=bound)
+        if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
+            consumer, view = existing, await self._query(stream, name)
+        else:
+            view = await self._lifecycle.create_consumer(account, stream, config, name=name, created=now)
+            consumer = stream.consumers[name]
+        info = await self._build_info(stream, consumer, view, now=now, versions=True)
+        if existing is None and "replicas" in info.get("cluster", ()) and "leader" in info["cluster"]:
+            self._lifecycle.advise(
+                account, advisories.leader_changed(account.name, stream.name, info["cluster"], consumer=name)
+            )
+        if info.get("paused") and (existing is None or self._settings.standalone):
+            self._lifecycle.advise(
+                account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
+            )
+        return info
+
+    def _effective_limits(self, account: Account, stream: Stream) -> JetStreamLimits:
+        """Return the stricter of the server's and the account's limits."""
+        server_limits = self._settings.options.limits
+        account_limits = account.limits_for(stream.config.num_replicas)
+        if account_limits is None or account_limits.max_ack_pending <= 0:
+            return server_limits
+        candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending)
+        return replace(server_limits, max_ack_pending=min(limit for limit in candidates if limit > 0))
+
+    async def _is_bound(self, stream: Stream, consumer: Consumer) -> bool:
+        view = await self._query(stream, consumer.name)
+        return view.push_bound
+
+    async def _query(self, stream: Stream, name: str) -> ConsumerView:
+        return await self._store.query(stream.group, queries.ConsumerInfo(name))
+
+    async def _build_info(
+        self,
+        stream: Stream,
+        consumer: Consumer,
+        view: ConsumerView,
+        *,
+        now: str,
+        status: RaftStatus | None = None,
+        versions: bool = False,
+    ) -> JsonObject:
+        view = replace(view, **await self._info_builder.cluster_info(stream, consumer, status=status))
+        return build_consumer_info(stream, consumer, view, now=now, versions=versions)
+
+    async def names(self, request: Request) -> JsonObject:
+        """Return a page of a stream's consumer names."""
+        params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
+        paging, names = paginate(
+            self._lifecycle.consumer_index(request.stream()).visible_names(), params.offset, limit=NAMES_PAGE
+        )
+        return paging | {"consumers": names}
+
+    async def list(self, request: Request) -> JsonObject:
+        """Return a page of consumer info for a stream."""
+        params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
+        if not self._settings.standalone and request.args[0] not in request.account.streams:
+            # A missing stream is not an error in clustered mode.
+            return paginate([], 0, limit=LIST_PAGE)[0] | {"consumers": []}
+        stream = request.stream()
+        # Keep a reference: the registry drops the consumers if leadership is lost during the awaits below.
+        consumers = stream.consumers
+        paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
+        result = await self._store.query(stream.group, queries.Consumers(names)) if names else queries.ConsumerViews([])
+        views = {view.name: view for view in result.consumers}
+        status = await self._store.raft_status(stream.group) if views and stream.config.num_replicas > 1 else None
+        now = request.now
+        infos = [
+            await self._build_info(stream, consumers[name], views[name], now=now, status=status)
+            for name in names
+            if name in views and name in consumers
+        ]
+        return paging | {"consumers": infos}
+
+    async def info(self, request: Request) -> JsonObject:
+        """Return the configuration and state of a consumer."""
+        if not is_empty(request.body):
+            raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
+        stream, consumer = request.consumer()
+        view = await self._query(stream, consumer.name)
+        return await self._build_info(stream, consumer, view, now=request.now, versions=True)
+
+    async def delete(self, request: Request) -> JsonObject:
+        """Delete a consumer."""
+        if not is_empty(request.body):
+            raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
+        stream, consumer = request.consumer()
+        await self._lifecycle.delete_consumer(request.account, stream, consumer)
+        return {"success": True}
+
+    async def pause(self, request: Request) -> JsonObject:
+        """Pause delivery until a deadline, or resume it."""
+        params = decode_optional(request.body, bodies.Pause, strict=self._settings.options.strict)
+        stream, consumer = request.consumer()
+        response = await self._store.execute(stream.group, commands.Pause(consumer.name, params.pause_until))
+        until = response.pause_until.replace(ZERO_TIME, "")
+        if until != consumer.config.pause_until.replace(ZERO_TIME, ""):
+            self._lifecycle.advise(
+                request.account,
+                advisories.consumer_pause(
+                    stream.name, consumer.name, paused=response.paused, pause_until=response.pause_until
+                ),
+            )
+        config = replace(consumer.config, pause_until=until)
+        consumer.config = with_api_level(config, validation.required_api_level(config))
+        return dict(to_json(response))
+
+    async def unpin(self, request: Request) -> JsonObject:
+        """Unpin the current client of a priority group."""
+        if not request.body:
+            raise invalid_json("unexpected end of JSON input")
+        group = decode(request.body, bodies.Unpin, strict=False).group
+        if not group:
+            raise invalid_json("consumer group not specified")
+        validation.check_group_name(group)
+        stream, consumer = request.consumer()
+        if group not in consumer.config.priority_groups:
+            raise ApiError(ErrorCode.PRIORITY_GROUP_UNKNOWN)
+        await self._store.execute(stream.group, commands.Unpin(consumer.name, group))
+        return {}
+
+    async def reset(self, request: Request) -> JsonObject:
+        """Restart delivery after the ack floor, or at the requested sequence."""
+        params = decode_optional(request.body, bodies.Reset, strict=False)
+        stream, consumer = request.consumer()
+        view = await self._store.execute(stream.group, commands.Reset(consumer.name, params.seq))
+        return await self._build_info(stream, consumer, view, now=request.now, versions=True)
+
+
+def _check_workqueue(stream: Stream, index: ConsumerIndex, config: ConsumerConfig, *, name: str, is_new: bool) -> None:
+    """Apply the rules of work queue retention. The consumers of mirrors and sources are exempt."""
+    if stream.config.retention != "workqueue" or config.direct or config.sourcing:
+        return
+    if is_new:
+        validation.check_workqueue_policies(config)
+    index.check_workqueue_overlap(name, config)

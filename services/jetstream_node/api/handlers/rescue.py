@@ -1,0 +1,67 @@
+"""`META.RESCUE`: lets the meta group resume without its unreachable nodes. Every node responds."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.meta_group import RESCUE_NS
+from services.jetstream_node.schema.decoding import decode
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.advisories import Advisory, meta_rescue
+from services.shared.engine.operations import Rescue
+from services.shared.engine.streams import META
+from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class RescueHandler:
+    """Handles `META.RESCUE` on this node."""
+
+    def __init__(
+        self, store: StreamStore, nodes: Membership, *, advise: Callable[[int, Advisory], None], log: Logger
+    ) -> None:
+        self._store = store
+        self._nodes = nodes
+        self._advise = advise
+        self._log = log
+
+    async def rescue(self, request: Request) -> JsonObject:
+        """Lower the quorum for one recovery. The response names this server, even on error."""
+        local = self._nodes.local
+        response: JsonObject = {"server": local.name, "server_id": local.server_id}
+        try:
+            if not request.body:
+                raise ApiError(ErrorCode.BAD_REQUEST)
+            new_quorum = decode(request.body, bodies.MetaRescue, strict=True).quorum_needed
+            quorum = await self._check(new_quorum)
+        except ApiError as error:
+            return {"error": error.to_json(), **response}
+        self._store.operate_nowait(Rescue(META, new_quorum, RESCUE_NS))
+        self._log.warn(f"JetStream meta group rescue: quorum lowered from {quorum} to {new_quorum} for one recovery")
+        response |= {"prev_quorum": quorum, "new_quorum": new_quorum}
+        self._advise(request.account.number, meta_rescue(response | {"cluster": local.cluster}))
+        return response
+
+    async def _check(self, new_quorum: int) -> int:
+        """Return the current quorum size. Raise ApiError if a rescue does not apply."""
+        try:
+            view = await self._store.raft_status(META)
+        except ApiError:
+            raise _not_applied("log is empty") from None
+        quorum = len(view.voters) // 2 + 1
+        if not view.last:
+            raise _not_applied("log is empty")
+        if not 1 <= new_quorum <= quorum:
+            raise _not_applied("rescue quorum must be between 1 and current quorum")
+        if view.leader:
+            raise _not_applied("leader is known")
+        return quorum
+
+
+def _not_applied(reason: str) -> ApiError:
+    return ApiError(ErrorCode.RESCUE_FAILED, f"JetStream system rescue not applied: raft: {reason}")

@@ -1,0 +1,80 @@
+"""`STREAM.IMPORT`: loads messages and consumer positions into a staged stream (ADR-0029)."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+from msgspec.structs import asdict
+
+from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.backup.consumers import ConsumerState, build_set_state_command
+from services.jetstream_node.backup.loader import check_batch_size, load_batch
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.staging import is_staged
+from services.shared.engine.archives import SequenceRange
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Applied in the order of its fields. `entries` are messages in archive encoding."""
+
+    entries: bytes = b""
+    remove: list[SequenceRange] = []
+    consumers: dict[str, ConsumerState] = {}
+
+
+class Fragment(msgspec.Struct, frozen=True):
+    """The body of a request: part of an encoded `ImportBatch`, which may exceed `max_payload`. Both are MessagePack."""
+
+    offset: int
+    total: int
+    data: bytes
+
+
+_Message = TypeVar("_Message", ImportBatch, Fragment)
+
+
+def decode_import(data: bytes | bytearray, kind: type[_Message]) -> _Message:
+    """Decode MessagePack, or raise ApiError. The decoder skips an unknown field by recursion."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (ValueError, RecursionError) as error:
+        raise ApiError(ErrorCode.BAD_REQUEST, f"invalid import request: {error}") from None
+
+
+class ImportHandler:
+    """Holds at most one incomplete batch per account."""
+
+    def __init__(self, store: StreamStore, *, max_payload: int) -> None:
+        self._max_payload = max_payload
+        self._store = store
+        self._buffers: dict[str, dict[int, bytearray]] = {}
+
+    async def handle(self, request: Request) -> JsonObject:
+        """Buffer a fragment. After the last one, apply the batch and return the stream's totals."""
+        stream = request.stream()
+        if not is_staged(stream.config):
+            raise ApiError(ErrorCode.BAD_REQUEST, "only a stream that was created for a migration accepts imports")
+        encoded = self._reassemble(request, decode_import(request.body, Fragment))
+        if encoded is None:
+            return {}
+        batch = decode_import(encoded, ImportBatch)
+        loaded = await load_batch(self._store, stream, batch.entries, batch.remove)
+        for name, state in batch.consumers.items():
+            await self._store.execute(stream.group, build_set_state_command(name, state))
+        return asdict(loaded)
+
+    def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:
+        account, group = request.account.name, request.stream().group
+        check_batch_size(fragment.total, max_payload=self._max_payload)
+        buffer = self._buffers.pop(account, {}).get(group, bytearray()) if fragment.offset else bytearray()
+        if len(buffer) != fragment.offset:
+            raise ApiError(ErrorCode.UNAVAILABLE, "earlier fragments of the batch are missing; send it again")
+        buffer += fragment.data
+        if len(buffer) >= fragment.total:
+            return buffer
+        self._buffers[account] = {group: buffer}
+        return None

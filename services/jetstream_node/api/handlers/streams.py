@@ -1,0 +1,298 @@
+"""Handlers for account info and the `STREAM.*` API."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.handlers.account_usage import build_tiers, build_totals
+from services.jetstream_node.api.handlers.forms import BatchHandler, SyncHandler
+from services.jetstream_node.api.handlers.request import LIST_PAGE, NAMES_PAGE, Request, paginate
+from services.jetstream_node.api.handlers.usage_collector import UsageCollector
+from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
+from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.rpc import messages
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import API_LEVEL
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamConsumerLimits
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import validation
+from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.sources import list_sources
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_large_json
+
+_MUTUALLY_EXCLUSIVE: Final = (
+    {"seq", "last_by_subj"},
+    {"seq", "start_time"},
+    {"start_time", "last_by_subj"},
+    {"last_by_subj", "next_by_subj"},
+)
+
+
+class _ValidCreate(NamedTuple):
+    config: StreamConfig
+    existing: Stream | None
+
+
+class _Creation(NamedTuple):
+    stream: Stream
+    is_new: bool
+
+
+class StreamHandlers:
+    """Validates and executes stream requests."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        assigner: StreamAssigner,
+        rpc: PeerRpc,
+        info_builder: InfoBuilder,
+        capacity: Capacity,
+        settings: NodeSettings,
+    ) -> None:
+        self._store = store
+        self._assigner = assigner
+        self._rpc = rpc
+        self._info_builder = info_builder
+        self._capacity = capacity
+        self._settings = settings
+        self._account_locks: defaultdict[int, AssignmentLock] = defaultdict(AssignmentLock)
+        """Taken before the assigner's lock, so that accounts take turns however many requests each has queued."""
+        self._usage = UsageCollector(store, rpc)
+        self.account_info: Final = BatchHandler(self._prepare_account_info)
+
+    async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
+        """Collect an account's JetStream usage and limits."""
+        account = requests[0].account
+        usage = await self._usage.collect(account)
+        totals = build_totals(account, usage) | ({"domain": self._settings.domain} if self._settings.domain else {})
+        tiers = build_tiers(account, usage)
+        # Only the API counters differ between the responses.
+        head = b'%b,"api":{"level":%d' % (encode_large_json(totals)[:-1], API_LEVEL)
+        tail = b"," + encode_large_json(tiers)[1:] if tiers else b"}"
+        return lambda request: b'%b,"total":%d,"errors":%d}%b' % (head, account.requests, account.errors, tail)
+
+    # Streams.
+
+    async def create(self, request: Request) -> JsonObject:
+        """Create a stream. Repeating the request with an identical configuration succeeds."""
+        params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
+        validation.check_name(params, request.args[0])
+        validation.check_creatable(params)
+        account = request.account
+        # The validity of a mirror or source depends on other streams in ways that pending ones do not show.
+        outcome = None if list_sources(params) else await self._create_concurrently(request, params)
+        if outcome is None:
+            async with self._account_locks[account.number], self._assigner.lock:
+                config, existing = self._validate_create(request, params)
+                stream = existing or await self._assigner.create(
+                    account, config, created=request.now, reply=request.reply
+                )
+                outcome = _Creation(stream, is_new=existing is None)
+        if outcome.is_new:
+            info = await self._assigner.finish_create(account, outcome.stream, now=request.now, versions=True)
+        else:
+            info = await self._assigner.fetch_info(outcome.stream, now=request.now, versions=True)
+        return info | ({"did_create": True} if self._settings.standalone or outcome.is_new else {})
+
+    async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> _Creation | None:
+        """Create a stream without waiting for other creations. Return None if the request needs the lock to itself."""
+        account, assigner = request.account, self._assigner
+        async with self._account_locks[account.number].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
+            if assigner.needs_barrier:
+                return None
+            try:
+                config, existing = self._validate_create(request, params)
+                if existing is not None:
+                    return _Creation(existing, is_new=False)
+                entry = assigner.plan_create(account, config, created=request.now, reply=request.reply)
+            except ApiError:
+                if assigner.has_pending:
+                    return None  # the cause may be a pending stream, which can still fail
+                raise
+            return _Creation(await assigner.commit_create(account, entry), is_new=True)
+
+    def _validate_create(self, request: Request, params: bodies.StreamConfigRequest) -> _ValidCreate:
+        account, standalone = request.account, self._settings.standalone
+        existing = account.streams.get(params.name)
+        # A standalone nats-server checks limits first, and storage limits only if the request names a type.
+        if standalone and decode(request.body, bodies.GivenStorage, strict=False).storage:
+            self._capacity.check_stream(account, params, replacing=existing)
+        elif standalone:
+            self._capacity.check_counts(account, params, replacing=existing)
+        config = self._normalize(account, params)
+        validation.check_replicas(config, standalone=standalone)
+        if existing is not None and existing.config != config:
+            raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
+        if existing is None:
+            validation.check_metadata_keys(config)
+            request.read_scope.check_stream(config, account.streams)
+            self._check_new_stream(account, config)
+        return _ValidCreate(config, existing)
+
+    def _check_new_stream(self, account: Account, config: StreamConfig) -> None:
+        if self._settings.standalone:
+            self._capacity.check_stream(account, config)
+        validation.check_subject_overlap(config, account.overlap_candidates(config))
+        if not self._settings.standalone:
+            self._capacity.check_stream(account, config)
+            validation.check_counters(config)  # delete markers may have enabled TTLs
+
+    def _normalize(self, account: Account, params: bodies.StreamConfigRequest) -> StreamConfig:
+        """Validate a request. The result depends on other streams, so the caller must hold the assigner's lock."""
+        return validation.normalize_config(
+            params.to_config(), limits=self._settings.options.limits, pedantic=params.pedantic, account=account
+        )
+
+    async def update(self, request: Request) -> JsonObject:
+        """Replace a stream's configuration."""
+        params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
+        account = request.account
+        async with self._account_locks[account.number], self._assigner.lock:
+            config = self._normalize(account, params)
+            validation.check_name(config, request.args[0])
+            stream = request.stream()
+            validation.check_counters(config)  # delete markers may have enabled TTLs
+            validation.check_replicas(config, standalone=self._settings.standalone)
+            config = validation.validate_update(stream.config, config)
+            request.read_scope.check_stream(config, account.streams)
+            self._capacity.check_stream(account, config, replacing=stream)
+            validation.check_subject_overlap(config, account.overlap_candidates(config))
+            if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
+                results = await self._rpc.call_leader(stream.group, messages.GetConsumers())
+                _check_consumer_limits(results.decode(), config)
+            peers = self._assigner.plan_move(stream, config)
+            await self._assigner.update(account, stream, config, now=request.now, peers=peers)
+        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+
+    async def delete(self, request: Request) -> JsonObject:
+        """Delete a stream."""
+        if not is_empty(request.body):
+            raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
+        # Creations wait until the stream has stopped accepting messages, because they may take over its subjects.
+        async with self._account_locks[request.account.number].hold(Mode.DELETE), self._assigner.lock.hold(Mode.DELETE):
+            await self._assigner.delete(request.account, request.stream())
+        return {"success": True}
+
+    def names(self, request: Request) -> JsonObject:
+        """Return a page of stream names, optionally filtered by subject."""
+        params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
+        results = request.account.stream_names(params.subject)
+        paging, names = paginate(results, params.offset, limit=NAMES_PAGE)
+        is_null = not (names if self._settings.standalone else results)
+        return paging | {"streams": None if is_null else names}
+
+    async def list(self, request: Request) -> JsonObject:
+        """Return a page of stream info, optionally filtered by subject.
+
+        `missing` lists streams whose leader did not respond.
+        """
+        params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
+        paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
+        streams = [request.account.streams[name] for name in names]
+        results = await self._rpc.fetch_list_entries([stream.group for stream in streams], now=request.now)
+        missing = [stream.name for stream in streams if stream.group not in results]
+        infos = [
+            results.get(stream.group) or self._info_builder.offline_info(stream, now=request.now) for stream in streams
+        ]
+        return paging | {"streams": infos} | ({"missing": missing} if missing else {})
+
+    async def info(self, request: Request) -> JsonObject:
+        """Return stream info, with subject counts and deleted sequences if requested."""
+        self._check_assigned(request)
+        params = decode_optional(request.body, queries.Info, strict=self._settings.options.strict)
+        stream = request.stream()
+        if params.subjects_filter:
+            request.read_scope.check_lookup(params.subjects_filter)
+        view = await self._store.query(stream.group, params)
+        request.read_scope.check_stored(view.state.get("subjects", ()))
+        paging = {"total": view.total, "offset": view.offset, "limit": view.limit}
+        info = await self._info_builder.stream_info(stream, now=request.now, versions=True, view=view)
+        ts = info.pop("ts")
+        return (
+            paging
+            | info
+            | self._info_builder.standalone_cluster_info()
+            | self._info_builder.alternates(request.account, stream)
+            | {"ts": ts}
+        )
+
+    def _check_assigned(self, request: Request) -> None:
+        """In a cluster, an unknown stream is reported before an invalid request body."""
+        if not self._settings.standalone:
+            request.stream()
+
+    # Messages.
+
+    async def purge(self, request: Request) -> JsonObject:
+        """Purge messages, optionally limited by sequence, subject filter or a number of messages to keep."""
+        self._check_assigned(request)
+        params = decode_optional(request.body, commands.Purge, strict=self._settings.options.strict)
+        if params.seq and params.keep:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        stream = request.stream()
+        if stream.config.sealed:
+            raise ApiError(ErrorCode.STREAM_SEALED)
+        if stream.config.deny_purge:
+            raise ApiError(ErrorCode.PURGE_DENIED)
+        response = await self._store.execute(stream.group, params)
+        return {"success": True, "purged": response.purged}
+
+    async def get_message(self, request: Request) -> JsonObject:
+        """Look up one message by sequence, subject or time."""
+        self._check_assigned(request)
+        params = decode(request.body, queries.Message, strict=self._settings.options.strict)
+        selectors = {name for name in ("seq", "last_by_subj", "next_by_subj", "start_time") if getattr(params, name)}
+        is_batch = params.batch > 0 or params.max_bytes > 0
+        if not selectors or is_batch or any(pair <= selectors for pair in _MUTUALLY_EXCLUSIVE):
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        stream, scope = request.stream(), request.read_scope
+        scope.check_lookup(params.last_by_subj or params.next_by_subj)
+        if len(stream.assignment.hosts) > 1:
+            await self._store.confirm_leadership(stream.group)  # a deposed leader would return an old message
+        view = await self._store.query(stream.group, params)
+        scope.check_stored([view["message"]["subject"]])
+        return {"message": view["message"]}
+
+    async def delete_message(self, request: Request) -> JsonObject:
+        """Delete one message."""
+        self._check_assigned(request)
+        if is_empty(request.body):
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, commands.DeleteMessage, strict=self._settings.options.strict)
+        stream = request.stream()
+        if stream.config.sealed:
+            raise ApiError(ErrorCode.STREAM_SEALED)
+        if stream.config.deny_delete:
+            raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
+        try:
+            await self._store.execute(stream.group, params)
+        except ApiError as error:
+            error.is_error = False
+            raise
+        return {"success": True}
+
+
+def _check_consumer_limits(consumers: dict[str, ConsumerConfig], config: StreamConfig) -> None:
+    """Reject new `consumer_limits` that an existing consumer would exceed."""
+    limits = config.consumer_limits
+    max_ack_pending, max_inactive_ns = limits.max_ack_pending, limits.inactive_threshold
+    violated = [
+        name
+        for name, consumer in sorted(consumers.items())
+        if (0 < max_ack_pending < consumer.max_ack_pending) or (0 < max_inactive_ns < consumer.inactive_threshold)
+    ]
+    if violated:
+        raise ApiError(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(violated)}")

@@ -1,0 +1,62 @@
+"""Collects an account's current usage from the leaders of its streams (ADR-0042)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+import trio
+
+from services.jetstream_node.api.handlers.account_usage import AccountUsage, sum_led_totals, sum_streams
+from services.jetstream_node.rpc import messages
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.summaries import read_led_totals
+from services.jetstream_node.streams.registry import Account
+
+
+class _Rounds:
+    """The collections for one account, which run one at a time."""
+
+    __slots__ = ("finished", "running", "started", "usage")
+
+    def __init__(self) -> None:
+        self.started = 0
+        self.finished = 0
+        self.running: trio.Event | None = None
+        self.usage: AccountUsage = {}
+
+
+class UsageCollector:
+    """Asks each node for its totals, and for each stream only if those do not add up."""
+
+    def __init__(self, store: StreamStore, rpc: PeerRpc) -> None:
+        self._store = store
+        self._rpc = rpc
+        self._rounds: defaultdict[int, _Rounds] = defaultdict(_Rounds)
+
+    async def collect(self, account: Account) -> AccountUsage:
+        """Return the usage from a round that starts after this call. Concurrent callers share one."""
+        rounds = self._rounds[account.number]
+        earlier = rounds.started
+        while rounds.finished <= earlier:
+            if rounds.running is not None:
+                await rounds.running.wait()
+                continue
+            rounds.started += 1
+            running = rounds.running = trio.Event()
+            try:
+                rounds.usage, rounds.finished = await self._collect(account), rounds.started
+            finally:
+                rounds.running = None
+                running.set()
+        return rounds.usage
+
+    async def _collect(self, account: Account) -> AccountUsage:
+        local = read_led_totals(self._store, account.number)
+        usage = sum_led_totals(account, [local])
+        if usage is None:
+            usage = sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])
+        if usage is None:
+            groups = [stream.group for stream in account.streams.values()]
+            usage = sum_streams(account, await self._rpc.call_leaders(groups, messages.GetUsage()))
+        return usage

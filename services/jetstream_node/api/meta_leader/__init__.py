@@ -1,0 +1,1 @@
+"""What only the meta leader does: it changes the stream assignments, and reacts to elections and new nodes."""

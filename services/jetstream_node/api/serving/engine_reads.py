@@ -1,0 +1,172 @@
+"""Leaves stream info, consumer info and message get to the engine once this node has answered one (ADR-0039).
+
+Whatever changes such a response must revoke its grant here before the change is acknowledged.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.info_templates import build_consumer_template, build_stream_template
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.roster import peer_id
+from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.settings import NodeSettings
+from services.shared.engine.api_reads import ApiReads, Configure, Grant, InfoTemplate, NamedPeer, Revoke
+from services.shared.engine.streams import StreamWorker
+
+_STREAM_INFO: Final = "STREAM.INFO.*"
+_CONSUMER_INFO: Final = "CONSUMER.INFO.*.*"
+_MESSAGE_GET: Final = "STREAM.MSG.GET.*"
+_STREAM: Final = ""
+"""In place of a consumer name: the stream's own info."""
+_EXPIRED_MAX: Final = 64
+"""Grants of expired consumers are revoked once they outnumber the stream's consumers by this."""
+
+
+class _StreamKey(Struct, frozen=True):
+    account: str
+    stream: str
+
+
+class _StreamGrants(Struct):
+    """What the engine has for a stream. `pending` are the reads that will be granted unless revoked meanwhile."""
+
+    account: Account
+    stream: Stream
+    is_granted: bool = False
+    described: set[str] = set()
+    pending: dict[str, ApiCall] = {}
+
+
+class EngineReads:
+    """Grants and revokes the engine's right to answer reads."""
+
+    def __init__(
+        self,
+        worker: StreamWorker,
+        accounts: Mapping[int, Account],
+        leaders: LeaderTracker,
+        nodes: Membership,
+        settings: NodeSettings,
+    ) -> None:
+        self._worker = worker
+        self._accounts = accounts
+        self._leaders = leaders
+        self._nodes = nodes
+        self._settings = settings
+        self._by_group: dict[int, _StreamGrants] = {}
+        self._groups: dict[_StreamKey, int] = {}
+        self.revoke_all()
+
+    def collect_counts(self) -> None:
+        """Add the requests that the engine has answered to the accounts' statistics."""
+        for account, count in self._worker.take_api_counts():
+            self._accounts[account].requests += count
+
+    # Granting.
+
+    def before_request(self, call: ApiCall) -> None:
+        """Note a request that this node is about to execute as the serving leader of its stream."""
+        pattern = call.endpoint.pattern
+        if pattern not in (_STREAM_INFO, _CONSUMER_INFO, _MESSAGE_GET) or self._nodes.conflict:
+            return
+        stream = call.account.streams.get(call.args[0])
+        if stream is None or (pattern == _STREAM_INFO and call.event.payload not in (b"", b"{}")):
+            return
+        grants = self._by_group.get(stream.group)
+        if grants is None:
+            grants = self._by_group[stream.group] = _StreamGrants(call.account, stream)
+            self._groups[_StreamKey(call.account.name, stream.name)] = stream.group
+        name = call.endpoint.lock_scope(call.args)
+        if not (grants.is_granted if pattern == _MESSAGE_GET else name in grants.described):
+            grants.pending.setdefault(name, call)
+
+    def after_request(self, call: ApiCall, success: bytes | None) -> None:
+        """Follow up on an executed request, before its response is sent. `success` is that response, unless it failed."""
+        stream = call.account.streams.get(call.args[0]) if call.endpoint.is_stream_scoped else None
+        grants = None if stream is None else self._by_group.get(stream.group)
+        if grants is None:
+            return
+        name, pattern = call.endpoint.lock_scope(call.args), call.endpoint.pattern
+        if call.endpoint.is_mutation and pattern.startswith("CONSUMER."):
+            # A request that locks the whole stream may have changed any consumer.
+            for each in [call.lock_scope] if call.lock_scope else {*grants.described, *grants.pending} - {_STREAM}:
+                self._revoke_consumer(grants, each)
+        elif grants.pending.get(name) is call:
+            del grants.pending[name]
+            if success is not None and pattern == _MESSAGE_GET:
+                self._grant(grants, _STREAM, None)
+            elif success is not None:
+                grants.described.add(name)
+                self._grant(grants, name, build_consumer_template(success) if name else build_stream_template(success))
+
+    def _grant(self, grants: _StreamGrants, consumer: str, template: InfoTemplate | None) -> None:
+        account, stream = grants.account, grants.stream
+        followers = () if grants.is_granted else set(stream.assignment.hosts) - {self._leaders.local_id}
+        names = {node: self._nodes.name_of(node) for node in followers}
+        peers = [NamedPeer(node=node, name=name, peer=peer_id(name)) for node, name in names.items()]
+        grant = Grant(
+            account=account.number,
+            account_name=account.name,
+            stream=stream.name,
+            group=stream.group,
+            term=self._leaders.term(stream.group),
+            peers=sorted(peers, key=lambda peer: peer.name),
+            consumer=consumer,
+            template=template,
+        )
+        self._worker.operate(ApiReads(grant))
+        grants.is_granted = True
+        if len(grants.described) > 2 * len(stream.consumers) + _EXPIRED_MAX:
+            for name in grants.described - stream.consumers.keys() - {_STREAM}:
+                self._revoke_consumer(grants, name)
+
+    # Revoking.
+
+    def _revoke_consumer(self, grants: _StreamGrants, name: str) -> None:
+        grants.pending.pop(name, None)
+        if name in grants.described:
+            grants.described.remove(name)
+            revoke = Revoke(account=grants.account.number, stream=grants.stream.name, consumer=name)
+            self._worker.operate(ApiReads(revoke))
+
+    def revoke(self, group: int) -> None:
+        """Revoke the grants for a stream and its consumers."""
+        grants = self._by_group.pop(group, None)
+        if grants is None:
+            return
+        self._groups.pop(_StreamKey(grants.account.name, grants.stream.name), None)
+        if grants.is_granted:
+            revoke = Revoke(account=grants.account.number, stream=grants.stream.name, consumer="")
+            self._worker.operate(ApiReads(revoke))
+
+    def on_assignment_change(self, change: AssignmentChange) -> None:
+        """Revoke the grants for a changed stream, and for the stream that lists it as a mirror."""
+        for assignment in filter(None, (change.before, change.after)):
+            self.revoke(assignment.group)
+            if (mirror := assignment.config.mirror) is not None:
+                origin = self._groups.get(_StreamKey(assignment.account, mirror.name))
+                if origin is not None:
+                    self.revoke(origin)
+
+    def revoke_all(self) -> None:
+        """Revoke every grant, and apply the current settings."""
+        self._by_group.clear()
+        self._groups.clear()
+        settings, options = self._settings, self._settings.options
+        configure = Configure(
+            server=settings.name,
+            domain=settings.domain,
+            seed=random.getrandbits(63),
+            info_limit=options.info_queue_limit or options.request_queue_limit,
+            request_limit=options.request_queue_limit,
+        )
+        self._worker.operate(ApiReads(configure))

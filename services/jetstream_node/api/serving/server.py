@@ -1,0 +1,360 @@
+"""Receives JetStream API requests. Mutations are serialized per stream or consumer; other requests run concurrently."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, cast
+
+import trio
+from msgspec import Struct
+
+from services.jetstream_node.api.handlers.forms import BatchHandler, SyncHandler
+from services.jetstream_node.api.handlers.request_info import parse_requester_account
+from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, list_api_filters, prepare_batch
+from services.jetstream_node.api.serving.endpoint_table import SYSTEM_ENDPOINTS
+from services.jetstream_node.api.serving.engine_reads import EngineReads
+from services.jetstream_node.api.serving.lock_scopes import LockScopes
+from services.jetstream_node.api.serving.locks import StreamLock, StreamLocks
+from services.jetstream_node.api.serving.parking import RequestParking
+from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
+from services.jetstream_node.api.serving.request_handoff import (
+    RequestHandoff,
+    RequestKey,
+    StepDownReceipts,
+    decode_handoff,
+    decode_receipt,
+    encode_handoff,
+    encode_receipt,
+)
+from services.jetstream_node.api.serving.responses import ResponseSender
+from services.jetstream_node.api.serving.routing import RequestRouter, Route
+from services.jetstream_node.cluster.leaders import Transferee
+from services.jetstream_node.schema.errors import ApiError, as_api_error
+from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import api_prefixes
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.tags import REQUEST_TAG
+from services.shared.engine.events import Delivery
+from services.shared.engine.streams import StreamWorker
+from services.shared.telemetry.boundary import Boundary, report_internal_error
+from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
+
+ATTEMPTS_MAX: Final = 5
+"""Maximum number of attempts for a request interrupted by a leadership transfer."""
+
+
+class _BatchKey(Struct, frozen=True):
+    account: int
+    pattern: str
+
+
+def _request_key(call: ApiCall) -> RequestKey:
+    subject, reply = call.event.subject.decode(errors="replace"), call.event.reply.decode(errors="replace")
+    return RequestKey(call.account.name, subject, reply)
+
+
+class ApiServer:
+    """Serves the JetStream API."""
+
+    def __init__(
+        self,
+        dispatcher: ApiDispatcher,
+        accounts: Mapping[int, Account],
+        router: RequestRouter,
+        publisher: Publisher,
+        settings: NodeSettings,
+        log: Logger,
+        *,
+        reads: EngineReads,
+        parking: RequestParking,
+    ) -> None:
+        self._reads = reads
+        self._parking = parking
+        self._dispatcher = dispatcher
+        self._accounts = accounts
+        self._router = router
+        self._publisher = publisher
+        self._settings = settings
+        self._log = log
+        self._handoff_subject = publisher.subjects.handoff
+        self._prefixes = api_prefixes(settings.domain)
+        self._subscribed: set[int] = set()
+        self._locks = StreamLocks()
+        self._lock_scopes = LockScopes()
+        self._handoffs: RequestHandoff[ApiCall] = RequestHandoff()
+        self._receipts = StepDownReceipts()
+        self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
+        self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
+        self._batches: dict[_BatchKey, list[ApiCall]] = {}
+        self._responses = ResponseSender(publisher, server=settings.name, domain=settings.domain)
+        self.overload: Final = OverloadReporter(publisher, log, server=settings.name)
+        self._in_flight = 0
+        self._idle = trio.Event()
+
+    def listen(self, worker: StreamWorker, accounts: Collection[int]) -> None:
+        """Subscribe to the API subjects in these accounts and unsubscribe in all others."""
+        before, self._subscribed = self._subscribed, set(accounts)
+        subjects = [prefix + pattern for prefix in self._prefixes for pattern in list_api_filters()]
+        worker.subscribe(
+            [(account_id, subject, "", REQUEST_TAG) for account_id in self._subscribed - before for subject in subjects]
+        )
+        worker.unsubscribe(
+            [(account_id, subject, REQUEST_TAG) for account_id in before - self._subscribed for subject in subjects]
+        )
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run request handlers until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            task_status.started()
+            await self.overload.run()
+
+    async def wait_idle(self, *, timeout_s: float) -> None:
+        """Wait until every request has been handled or deferred to another node."""
+        with trio.move_on_after(timeout_s):
+            while self._in_flight:
+                self._idle = trio.Event()
+                await self._idle.wait()
+
+    def on_message(self, event: Delivery) -> None:
+        """Handle a delivery that carries an API request or a handoff notice. Call `flush` after a series of them."""
+        subject = event.subject.decode(errors="replace")
+        if subject == self._handoff_subject:
+            self._on_handoff(event.payload)
+        elif (call := self._match(subject, event)) is not None:
+            self._admit(call)
+
+    def on_parked(self, event: Delivery) -> None:
+        """Keep a request that the engine had parked, in case the previous leader hands it off."""
+        if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
+            self._defer(call, transferee=None)
+
+    def on_rejected(self, event: Delivery) -> None:
+        """Count and report the requests that the engine has rejected."""
+        if (account := self._accounts.get(event.account)) is not None:
+            count = int(event.payload)
+            account.requests += count
+            account.errors += count
+            self.overload.on_rejected(account.name, count)
+
+    def flush(self) -> None:
+        """Send the responses to the requests that were answered on arrival."""
+        self._responses.flush()
+        self._parking.after_events()
+
+    def _match(self, subject: str, event: Delivery) -> ApiCall | None:
+        prefix = self._prefixes[0] if subject.startswith(self._prefixes[0]) else self._prefixes[-1]
+        account = self._accounts.get(event.account)
+        if account is None or not subject.startswith(prefix):
+            return None
+        if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
+            return None  # duplicate: also delivered in the requester's account
+        matched = self._dispatcher.find(subject[len(prefix) :].split("."))
+        return None if matched is None else ApiCall(account, matched[0], matched[1], event)
+
+    def _admit(self, call: ApiCall) -> None:
+        account, endpoint, args, options = call.account, call.endpoint, call.args, self._settings.options
+        limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
+        route = self._router.route(account, endpoint, args)
+        if route is Route.ELSEWHERE or self._router.is_step_down_of_peer(account, endpoint, args):
+            transferee = self._router.transferee(account, endpoint, args)
+            self._defer(call, transferee=transferee)
+            if route is Route.ELSEWHERE and transferee is None:
+                self._parking.park_like(call)
+            return
+        if endpoint.pattern == "INFO":
+            self._reads.collect_counts()
+        self._in_flight += 1
+        if self._queue(call).offer(call, size_bytes=len(call.event.data), limit=limit):
+            return
+        self._in_flight -= 1
+        if self._router.may_respond(account, endpoint, args):
+            self.overload.on_rejected(account.name)
+            response = self._dispatcher.reject(account, endpoint, ApiError(ErrorCode.TOO_MANY_REQUESTS))
+            self._responses.add(call, response, is_audited=False)
+        else:
+            self._leave(call)
+
+    def _queue(self, call: ApiCall) -> RequestQueue[ApiCall]:
+        queues = self._info_queues if call.endpoint.is_info else self._request_queues
+        queue = queues.get(call.account.number)
+        if queue is None:
+            queue = queues[call.account.number] = RequestQueue(self._nursery, self._start, self.flush)
+        return queue
+
+    def _start(self, call: ApiCall) -> bool:
+        """Answer a request, add it to a batch or start its task. Return whether a task was started."""
+        try:
+            return self._choose_path(call)
+        except Exception as error:
+            self._finish(call, self._reject(call, error))
+            return False
+
+    def _choose_path(self, call: ApiCall) -> bool:
+        account, endpoint = call.account, call.endpoint
+        if call.prepared is not None:
+            self._answer(call, call.prepared)
+            return False
+        if endpoint.is_mutation:
+            call.lock_scope = self._lock_scopes.choose(call)
+            lock = self._locks.enqueue((account.number, call.args[0]), call.lock_scope)
+            self._nursery.start_soon(self._handle_locked, call, lock, name="api")
+            return True
+        if call.attempts or not self._needs_no_task(call):
+            self._nursery.start_soon(self._handle, call, name="api")
+            return True
+        if not isinstance(endpoint.handler, BatchHandler) and self._router.holds_meta_lease():
+            self._answer(call, cast("SyncHandler", endpoint.handler))
+            return False
+        key = _BatchKey(account.number, endpoint.pattern)
+        if key not in self._batches:
+            self._nursery.start_soon(self._run_batches, key, name="api batch")
+        self._batches.setdefault(key, []).append(call)
+        return False
+
+    def _needs_no_task(self, call: ApiCall) -> bool:
+        account, endpoint = call.account, call.endpoint
+        if endpoint.is_async or endpoint.is_stream_scoped or endpoint.pattern in SYSTEM_ENDPOINTS:
+            return False
+        is_enabled = account.limits is not None and not account.is_system and endpoint.handler is not None
+        return is_enabled and self._router.route(account, endpoint, call.args) is Route.META_LEADER
+
+    async def _run_batches(self, key: _BatchKey) -> None:
+        """Prepare one batch at a time, so that the requests that arrive meanwhile share the next round trip."""
+        while calls := self._batches[key]:
+            self._batches[key] = []
+            await self._prepare(calls)
+        del self._batches[key]
+
+    async def _prepare(self, calls: Sequence[ApiCall]) -> None:
+        """Confirm leadership and prepare the handler once for a batch, then return its requests to their queue."""
+        handler: SyncHandler | None = None
+        try:
+            if self._router.holds_meta_lease() or await self._router.confirm_meta_leadership():
+                handler = await prepare_batch(calls[0].endpoint, [call.to_request(time.time_ns()) for call in calls])
+        except Exception as error:
+            for call in calls:
+                self._finish(call, self._reject(call, error))
+        else:
+            for call in calls:
+                # After a leader change, each request looks for the new leader by itself.
+                call.prepared, call.attempts = handler, 1
+                self._queue(call).schedule(call)
+        self.flush()
+
+    def _answer(self, call: ApiCall, handler: SyncHandler) -> None:
+        try:
+            response = self._dispatcher.answer(call.endpoint, call.to_request(time.time_ns()), handler)
+        except Exception as error:
+            response = self._reject(call, error)
+        self._finish(call, response)
+
+    async def _handle_locked(self, call: ApiCall, lock: StreamLock) -> None:
+        async with lock:
+            await self._handle(call)
+
+    async def _handle(self, call: ApiCall) -> None:
+        try:
+            response = await self._execute(call)
+        except Exception as error:
+            response = self._reject(call, error)
+        self._finish(call, response)
+        self.flush()
+
+    def _reject(self, call: ApiCall, error: Exception) -> Response:
+        """Build the response for any exception. This is the failure boundary of a request."""
+        failure = as_api_error(error, self._log, f"the JetStream API request {call.endpoint.pattern}")
+        return self._dispatcher.reject(call.account, call.endpoint, failure)
+
+    def _finish(self, call: ApiCall, response: Response | None) -> None:
+        self._queue(call).finish(size_bytes=len(call.event.data))
+        self._in_flight -= 1
+        if not self._in_flight:
+            self._idle.set()
+        if response is not None:
+            try:
+                self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
+            except Exception as error:
+                report_internal_error(self._log, "a JetStream API response", error)
+
+    async def _execute(self, call: ApiCall) -> Response | None:
+        """Execute a request. Return None if this node should not respond."""
+        account, endpoint, args = call.account, call.endpoint, call.args
+        while await self._router.should_handle(account, endpoint, args):
+            if endpoint.is_step_down and not await self._claim_step_down(call):
+                return None
+            call.attempts += 1
+            response = await self._dispatch(call)
+            failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
+            may_retry = failed and endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
+            # Try again only if a leadership transfer interrupted the request.
+            if not (may_retry and self._router.is_transferring(account, endpoint, args)):
+                return response
+        self._leave(call)
+        return None
+
+    async def _dispatch(self, call: ApiCall) -> Response | None:
+        response = None
+        self._reads.before_request(call)
+        try:
+            response = await self._dispatcher.execute(call.endpoint, call.to_request(time.time_ns()))
+        finally:
+            self._reads.after_request(call, None if response is None or response.err_code else response.body)
+        return response
+
+    # Request handoff during a leadership transfer.
+
+    async def _claim_step_down(self, call: ApiCall) -> bool:
+        """Return False if another node has executed the request. Otherwise send the receipt for it."""
+        await self._router.wait_for_receipts(call.account, call.endpoint, call.args)
+        key = _request_key(call)
+        if self._receipts.take(key, time.monotonic_ns()):
+            return False
+        if not await self._router.should_handle(call.account, call.endpoint, call.args):
+            self._leave(call)
+            return False
+        if key.reply:
+            self._publisher.broadcast(self._handoff_subject, encode_receipt(self._router.local_id, key))
+        return True
+
+    def _leave(self, call: ApiCall) -> None:
+        self._defer(call, transferee=self._router.transferee(call.account, call.endpoint, call.args))
+
+    def _defer(self, call: ApiCall, *, transferee: Transferee | None) -> None:
+        """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
+        if not call.event.reply or self._publisher.system is None:
+            return
+        key = _request_key(call)
+        if call.endpoint.is_step_down:
+            self._receipts.on_deferred(key, time.monotonic_ns())
+        if transferee is not None:
+            self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
+        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=len(call.event.data))
+        if term:
+            self._nursery.start_soon(self._resume, call, term)
+
+    def _on_handoff(self, data: bytes) -> None:
+        """Handle the previous leader's notice that it deferred a request, or its receipt for one."""
+        if (executed := decode_receipt(data, local_id=self._router.local_id)) is not None:
+            self._receipts.on_receipt(executed, time.monotonic_ns())
+        handoff = decode_handoff(data)
+        if handoff is None or handoff[0].node_id != self._router.local_id:
+            return
+        transferee, key = handoff
+        call = self._handoffs.on_notice(key, transferee.term, time.monotonic_ns())
+        if call is not None:
+            self._nursery.start_soon(self._resume, call, transferee.term)
+
+    async def _resume(self, call: ApiCall, term: int) -> None:
+        with Boundary(self._log, "the handoff of a JetStream API request"):
+            if await self._router.wait_elected(call.account, call.endpoint, call.args, term=term):
+                call.attempts = 0
+                self._admit(call)
+                self.flush()
+            else:
+                # Leadership has moved again. Keep the request in case it returns to this node.
+                self._defer(call, transferee=None)

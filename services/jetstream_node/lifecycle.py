@@ -1,0 +1,238 @@
+"""Startup, reload and shutdown of one JetStream node, independent of its process and its router."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
+from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
+from services.jetstream_node.meta.entries import DeleteStream
+from services.jetstream_node.replicas.notifications import NotificationHandler
+from services.jetstream_node.role_exit import RoleExit
+from services.jetstream_node.rpc.coordinator import RpcCoordinator
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
+from services.jetstream_node.transport.tags import (
+    ANNOUNCEMENT_TAG,
+    BACKUP_TAG,
+    PARKED_TAG,
+    REJECTED_TAG,
+    REQUEST_TAG,
+    RESPONSE_TAG,
+    RPC_TAG,
+    USAGE_TAG,
+)
+from services.jetstream_node.wiring import Api, Core
+from services.jetstream_node.worker_events import WorkerEvents
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.engine.events import Delivery
+from services.shared.engine.operations import SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
+from services.shared.engine.streams import META, PACKET
+from services.shared.telemetry.release import STORE_FORMAT_MAX
+from services.shared.wire.internal_subjects import HELLO
+
+TRANSFER_TIMEOUT_S: Final = 1.0
+"""Time allowed for leadership transfers on shutdown."""
+DRAIN_TIMEOUT_S: Final = 0.2
+"""Time allowed after those transfers for in-flight requests to finish or be handed off."""
+REMOVAL_TIMEOUT_S: Final = 10.0
+"""Time that startup waits for the streams that are not this node's to be removed or quarantined."""
+
+
+class JetStreamNode:
+    """Runs the replication and API layers. `expected_nodes` returns the minimum cluster size."""
+
+    def __init__(self, core: Core, api: Api, role_exit: RoleExit, *, expected_nodes: Callable[[], int]) -> None:
+        self._core = core
+        self._api = api
+        self._role_exit = role_exit
+        self._expected_nodes = expected_nodes
+        self._coordinator = RpcCoordinator(core.rpc, core.nodes, core.info_builder, core.publisher.advise)
+        self._leader_tasks = MetaLeaderTasks(
+            api.assigner, core.meta.machine, core.store, core.publisher, core.info_builder.context
+        )
+        resources = core.resources
+        self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
+        self._handlers = {
+            REQUEST_TAG: api.server.on_message,
+            PARKED_TAG: api.server.on_parked,
+            REJECTED_TAG: api.server.on_rejected,
+            RESPONSE_TAG: core.requester.on_message,
+            BACKUP_TAG: api.backups.on_message,
+            ANNOUNCEMENT_TAG: core.nodes.on_message,
+            RPC_TAG: core.rpc_server.on_message,
+            USAGE_TAG: core.usage.on_message,
+        }
+
+    def load(self) -> None:
+        """Load the meta checkpoint. Raise OSError, ValueError or CorruptFileError if it is unusable."""
+        resources, file = self._core.resources, self._core.resources.node_file
+        has_peers = not self._core.settings.standalone and not file.is_alone
+        self._apply_limits()
+        # A node that lost its WAL discards its checkpoint and recovers the meta state from peers.
+        discard = has_peers and not resources.worker.has_meta_group
+        self._core.meta.load(
+            discard=discard, has_peers=has_peers, is_required=file.is_complete, warn=resources.log.error
+        )
+        self._upkeep.check()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Start the node's tasks and begin to form or join the meta group."""
+        core = self._core
+        events = WorkerEvents(
+            core.meta,
+            core.meta_group,
+            core.leaders,
+            core.reconciler,
+            core.incidents,
+            core.rotation,
+            self._role_exit.halt,
+            on_nodes_changed=core.reads.revoke_all,
+        )
+        notifications = NotificationHandler(
+            core.registry, core.lifecycle, core.source_links, core.leaders, nursery, core.resources.log
+        )
+        nursery.start_soon(core.store.run, events, notifications.handle, name="streams")
+        for part in (self._api.server, core.source_links, self._api.backups, core.rpc_server):
+            await nursery.start(part.run)
+        if (system := core.publisher.system) is not None:
+            subjects = core.publisher.subjects
+            core.store.subscribe(
+                [
+                    (system, subjects.raft(core.leaders.local_id), "", PACKET),
+                    (system, HELLO, "", ANNOUNCEMENT_TAG),
+                    (system, subjects.rpc, "", RPC_TAG),
+                    (system, subjects.handoff, "", REQUEST_TAG),
+                    (system, subjects.usage, "", USAGE_TAG),
+                ]
+            )
+        if not core.settings.standalone:
+            nursery.start_soon(core.usage.run, name="usage")
+        nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
+        nursery.start_soon(core.incidents.run, name="health")
+        nursery.start_soon(self._keep_files, name="files")
+
+    async def _keep_files(self) -> None:
+        while True:
+            await trio.sleep(UPKEEP_INTERVAL_S)
+            self._upkeep.tick(trio.current_time())
+
+    async def catch_up(self) -> None:
+        """Wait for a meta leader and apply all entries that it has committed."""
+        while True:
+            with suppress(ApiError):
+                await self._coordinator.catch_up()
+                break
+        self._api.router.on_caught_up()
+        if self._core.settings.standalone:
+            await self._delete_memory_streams()
+
+    async def _delete_memory_streams(self) -> None:
+        """Delete memory streams, which do not survive a restart of a standalone node."""
+        for assignment in list(self._core.meta.machine.assignments.values()):
+            if assignment.config.storage == "memory":
+                await self._core.meta.commit(DeleteStream(assignment.account, assignment.config.name))
+
+    async def open_streams(self, nursery: trio.Nursery) -> None:
+        """Start the reconciler after `catch_up`, and wait for the streams that only this node hosts."""
+        core = self._core
+        groups, file = core.resources.worker.groups, core.resources.node_file
+        await nursery.start(core.reconciler.run, self._coordinator, groups, file.is_unverified)
+        if core.settings.standalone or file.is_alone or file.is_unverified:
+            # A new stream may get the number of one that the meta group has forgotten.
+            with trio.move_on_after(REMOVAL_TIMEOUT_S):
+                await core.reconciler.wait_removed(groups)
+                if file.is_unverified:
+                    file.is_unverified = False
+                    with suppress(OSError):  # it stays set for the next start
+                        file.save(file.vote)
+        await core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+        self._check_format(nursery)
+
+    def _check_format(self, nursery: trio.Nursery) -> None:
+        core, machine = self._core, self._core.meta.machine
+        if machine.store_format >= STORE_FORMAT_MAX or not machine.has_held_streams:
+            return
+        if core.settings.auto_finalize:
+            core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
+            maintenance = Maintenance(machine, core.nodes, core.leaders, core.reconciler, core.rpc)
+            nursery.start_soon(maintenance.finalize_when_possible)
+        else:
+            core.resources.log.warn(
+                f"JetStream uses stored format {machine.store_format}, which allows a rollback but lacks newer features "
+                "and fixes; finalize with `natsfleet admin finalize` or `fleet { auto_finalize: true }`"
+            )
+
+    def on_message(self, event: Delivery) -> None:
+        """Dispatch a delivery by its subscription tag."""
+        self._handlers[event.tag](event)
+
+    def after_events(self, *, dropped: int) -> None:
+        """Finish a batch of engine events. The engine has `dropped` so many because the control plane fell behind."""
+        self._api.server.flush()
+        self._api.server.overload.on_dropped(dropped)
+
+    def reload(self, options: JetStreamOptions) -> None:
+        """Apply reloaded options, and open the streams of accounts that the reload has added."""
+        self._core.settings.reload(options)
+        self._core.reads.revoke_all()
+        self._apply_limits()
+        self._core.registry.add_missing(self._core.meta.machine.assignments.values())
+        self._core.reconciler.retry_all()
+
+    def _apply_limits(self) -> None:
+        core = self._core
+        memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
+        core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
+        core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
+        core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
+        streams_bytes = None if is_configured else budget.streams
+        core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted))
+        core.store.operate_nowait(SetBatchLimits(core.settings.options.limits.batch))
+        core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
+
+    async def transfer_leadership(self) -> None:
+        """Transfer leadership of every replicated group that this node leads, if another node is online."""
+        core = self._core
+        if len(core.nodes.online_nodes()) == 1:
+            return
+        core.reconciler.stop_follower_reads()
+        replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
+        led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
+        for group in led_groups:
+            core.reconciler.transfer_leadership(group, ANY_FOLLOWER)
+        await core.reconciler.wait_transferred(led_groups, timeout_s=TRANSFER_TIMEOUT_S)
+
+    async def shut_down(self) -> None:
+        """Hand off leadership and requests, inform the peers and checkpoint the meta state."""
+        await self.transfer_leadership()
+        await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
+        if not self._core.settings.standalone:
+            self._core.nodes.announce_shutdown()
+        self._upkeep.check()
+        self._core.meta.checkpoint()
+
+    # `MetaGroupListener` implementation.
+
+    def expected_nodes(self) -> int:
+        return self._expected_nodes()
+
+    async def on_elected(self) -> None:
+        await self._leader_tasks.take_over()
+
+    async def on_admitted(self) -> None:
+        await self._leader_tasks.add_missing_replicas()
+
+    def on_conflict(self, is_suspended: bool) -> None:
+        self._core.reads.revoke_all()
+        self._core.reconciler.suspend(is_suspended)
+
+    def restart(self) -> None:
+        self._role_exit.restart()

@@ -1,0 +1,308 @@
+"""Main loop of the JetStream role: startup, engine events, supervisor commands and shutdown."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, assert_never
+
+import trio
+from msgspec.structs import replace
+
+from services.jetstream_node.api.serving.subscriptions import ApiSubscriptions
+from services.jetstream_node.cluster.account_loading import AccountLoading
+from services.jetstream_node.lifecycle import JetStreamNode
+from services.jetstream_node.replicas.leader_migration import migrate_leaders
+from services.jetstream_node.resources import NodeResources, register_accounts
+from services.jetstream_node.role_exit import RoleExit
+from services.jetstream_node.streams.accounts import ClusterTrafficWarning, apply_account_limits, update_accounts
+from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.transport.router_link import RouterLink
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG, REQUEST_TAG
+from services.jetstream_node.wiring import build_api, build_core, build_monitoring
+from services.shared.accounts.jwt_relay import AccountRelay
+from services.shared.accounts.registry import system_account
+from services.shared.accounts.restricted_reads import restricted_accounts
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
+from services.shared.engine.events import (
+    ConnectionClosed,
+    Delivery,
+    Event,
+    InterestChanged,
+    PeerInfoReceived,
+    SlowConsumer,
+)
+from services.shared.files.atomic_write import CorruptFileError
+from services.shared.process.control import (
+    AccountLookupDone,
+    ControlChannel,
+    Finished,
+    LameDuck,
+    LookupAccount,
+    Ready,
+    Reload,
+    ReloadAck,
+    ReloadOutcome,
+    RequestReload,
+    Stop,
+    StreamsReady,
+)
+from services.shared.process.control_task import SupervisorCommand, run_control
+from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
+from services.shared.system.server_info import server_info
+from services.shared.telemetry.boundary import report_internal_error
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, META_GROUP
+
+EVENTS_MAX: Final = 64
+"""Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
+RECOVERY_TIMEOUT_S: Final = 2.0
+"""Time that a clustered node waits for its streams to recover before it continues startup."""
+JOIN_TIMEOUT_S: Final = 5.0
+"""How long the role waits for routes to the other nodes before it reports that it is ready."""
+POLL_S: Final = 0.02
+
+
+class JetStreamService:
+    """Connects a `JetStreamNode` to the engine, the router and the supervisor."""
+
+    def __init__(self, plan: RolePlan, channel: ControlChannel | None, resources: NodeResources) -> None:
+        options, log, accounts = plan.options, resources.log, dict[int, Account]()
+        update_accounts(accounts, options, resources.numbers)
+        self._cluster_traffic = ClusterTrafficWarning(log)
+        self._cluster_traffic.check(options.accounts)
+        self._plan = plan
+        self._channel = channel
+        self._scope = trio.CancelScope()
+        self._exit = RoleExit(self._scope, channel, log)
+        self._router = router = RouterLink(plan, resources.engine, log)
+        self._core = core = build_core(resources, options, plan.identity, accounts)
+        log.on_internal_error = self._count_internal_error
+        self._restrict_reads(restricted_accounts(options))
+        api = build_api(core)
+        self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
+        listen = partial(api.server.listen, resources.worker)
+        self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
+        operators = options.operators
+        self._loading = AccountLoading(
+            core.registry,
+            core.leaders,
+            core.publisher,
+            resources.worker,
+            domain=core.settings.domain,
+            look_up=self._look_up,
+            machine=core.meta.machine if operators.has_dynamic_resolver and not operators.is_full else None,
+        )
+        self._monitoring = build_monitoring(core, router, server_info(options, plan.identity), self._loading)
+        self._resolver: AccountRelay | None = None
+        system = system_account(options)
+        if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
+            self._resolver = AccountRelay(plan, channel, resources.engine, account=resources.numbers.number(system))
+
+    async def serve(self) -> int:
+        """Run until the supervisor stops the role or exits. Return the exit code."""
+        try:
+            self._node.load()
+        except (OSError, ValueError, CorruptFileError) as error:
+            self._exit.halt(f"Can't start JetStream: {error}")
+            return self._exit.code
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._run_events, nursery, name="events")
+                nursery.start_soon(self._core.disk_stalls.run)
+                self._start_clustering(nursery)
+                self._start_loading_accounts(nursery)
+                await self._node.start(nursery)
+                await nursery.start(self._monitoring.run)
+                nursery.start_soon(self._router.run, self._on_connected, name="router")
+                nursery.start_soon(self._start_up, nursery)
+                if self._channel is not None:
+                    await run_control(
+                        self._channel, partial(self._handle_command, self._channel), options=self._plan.options
+                    )
+                    self._scope.cancel()
+        self._core.resources.worker.stop()
+        self._core.resources.engine.stop()
+        return self._exit.code
+
+    def _count_internal_error(self) -> None:
+        if (system := self._core.publisher.system) is not None:
+            self._core.resources.engine.publish([(system, INTERNAL_ERRORS.encode(), b"", 0, JETSTREAM_ROLE.encode())])
+
+    # Startup.
+
+    def _start_clustering(self, nursery: trio.Nursery) -> None:
+        core = self._core
+        if not core.settings.standalone:
+            nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.reconciler)
+        if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
+            subjects = core.publisher.subjects
+            core.store.subscribe(
+                [
+                    (system, subjects.domain_hello, "", ANNOUNCEMENT_TAG),
+                    (system, META_GROUP, subjects.group_id, ANNOUNCEMENT_TAG),
+                ]
+            )
+            # Interest and requests cross a gateway on different connections, so a request could overtake its inbox.
+            core.requester.open_inbox(system, subjects.inbox_prefix(core.leaders.local_id))
+
+    def _start_loading_accounts(self, nursery: trio.Nursery) -> None:
+        operators, system = self._plan.options.operators, self._core.publisher.system
+        if operators.enabled and system is not None:
+            self._core.store.subscribe([(system, LOAD_ACCOUNT, "", LOAD_ACCOUNT_TAG)])
+            nursery.start_soon(self._loading.remove_markers)
+        nursery.start_soon(self._loading.load_stream_owners)
+
+    def _look_up(self, account: str) -> None:
+        if self._resolver is not None:
+            self._resolver.look_up(account)
+        elif self._channel is not None:
+            self._channel.send(LookupAccount(account=account))
+
+    async def _start_up(self, nursery: trio.Nursery) -> None:
+        """Open this node's streams, then report readiness. In a cluster, the wait for peers is bounded."""
+        core, served = self._core, trio.Event()
+        nursery.start_soon(self._start_replicas, nursery, served)
+        await self._router.info_received.wait()
+        if core.settings.standalone:
+            await served.wait()
+        # In a cluster, peers defer requests to this node as soon as it is back online.
+        self._subscriptions.enable()
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
+            await served.wait()
+        core.source_links.enable()
+        # Announcements use the system account's route, but clients need the route of their own account too.
+        with trio.move_on_after(JOIN_TIMEOUT_S):
+            while not all(
+                self._router.info.reaches(peer.server_id, peer.cluster) for peer in core.nodes.online_nodes()[1:]
+            ):
+                await trio.sleep(POLL_S)
+        await self._monitoring.publish_stats()
+        await core.interest.flush(next(iter(core.registry.accounts)))
+        if self._channel is not None:
+            self._channel.send(Ready())
+
+    async def _start_replicas(self, nursery: trio.Nursery, served: trio.Event) -> None:
+        await self._node.catch_up()
+        apply_account_limits(self._core.registry.accounts.values(), self._core.resources.worker)
+        self._subscriptions.update()
+        await self._node.open_streams(nursery)
+        served.set()
+
+    # Supervisor commands.
+
+    async def _handle_command(self, channel: ControlChannel, command: SupervisorCommand) -> None:
+        match command:
+            case Stop():
+                await self._node.shut_down()
+                self._scope.cancel()
+            case LameDuck():
+                await self._node.transfer_leadership()
+                channel.send(Finished())
+            case Reload():
+                if command.changes is None:
+                    self._reload(command.options)
+                else:
+                    self._change_accounts(command.options, command.changes.accounts)
+                self._loading.on_accounts_changed()
+                channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
+            case ReloadOutcome():
+                if self._resolver is not None:
+                    self._resolver.on_reload_result(command)
+            case StreamsReady() | LookupAccount() | AccountLookupDone():
+                return
+            case _:
+                assert_never(command)
+
+    def _reload(self, options: Options) -> None:
+        """Apply reloaded log levels, accounts and limits."""
+        if options.jetstream is None:
+            return  # a reload cannot disable JetStream
+        resources, accounts = self._core.resources, self._core.registry.accounts
+        resources.log.debug_enabled, resources.log.trace_enabled = options.log.debug, options.log.trace
+        if self._resolver is not None:
+            self._resolver.options = options
+        register_accounts(resources.engine, options, resources.numbers)
+        update_accounts(accounts, options, resources.numbers)
+        apply_account_limits(accounts.values(), resources.worker)
+        self._cluster_traffic.check(options.accounts)
+        self._restrict_reads(restricted_accounts(options))
+        self._node.reload(options.jetstream)
+        self._subscriptions.update()
+
+    def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
+        """Apply an update from the resolver. Streams are visited only if it can affect one."""
+        resources, registry = self._core.resources, self._core.registry
+        if self._resolver is not None:
+            self._resolver.options = options
+        subset = replace(options, accounts=changed)
+        register_accounts(resources.engine, subset, resources.numbers)
+        update_accounts(registry.accounts, subset, resources.numbers)
+        accounts = [registry.accounts[resources.numbers.number(account.name)] for account in changed]
+        apply_account_limits(accounts, resources.worker)
+        self._cluster_traffic.check(changed)
+        unchanged = self._core.lifecycle.restricted_accounts - {account.name for account in changed}
+        self._restrict_reads(unchanged | restricted_accounts(subset))
+        has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)
+        if options.jetstream is not None and (has_unregistered or any(account.streams for account in accounts)):
+            self._node.reload(options.jetstream)
+        self._subscriptions.update()
+
+    def _restrict_reads(self, names: frozenset[str]) -> None:
+        resources = self._core.resources
+        resources.engine.set_restricted_accounts([resources.numbers.number(name) for name in names])
+        self._core.lifecycle.set_restricted_accounts(names)
+
+    # Engine and router events.
+
+    async def _run_events(self, nursery: trio.Nursery) -> None:
+        engine = self._core.resources.engine
+        while True:
+            await trio.lowlevel.wait_readable(engine.events_fd)
+            while events := engine.events(at_most=EVENTS_MAX):
+                for event in events:
+                    self._handle_event(event, nursery)
+                self._node.after_events(dropped=engine.dropped_events())
+                await trio.lowlevel.checkpoint()
+
+    def _handle_event(self, event: Event, nursery: trio.Nursery) -> None:
+        match event:
+            case Delivery(tag=tag):
+                try:
+                    if tag == LOAD_ACCOUNT_TAG:
+                        self._loading.on_request(event)
+                    elif self._resolver is None or not self._resolver.handle_event(event):
+                        (self._node if tag >= REQUEST_TAG else self._monitoring).on_message(event)
+                except Exception as error:
+                    report_internal_error(self._core.resources.log, "a JetStream subscription", error)
+            case InterestChanged(watch, interested):
+                self._core.interest.on_interest(watch, interested)
+            case PeerInfoReceived(json=text):
+                self._on_router_info(text, nursery)
+            case ConnectionClosed(reason=reason, detail=detail):
+                self._router.on_closed(detail or reason.text)
+            case SlowConsumer(text=text):
+                self._core.resources.log.warn(f"JetStream: {text}")
+
+    def _on_connected(self, identity: Identity) -> None:
+        self._monitoring.set_identity(identity)
+        self._core.nodes.announce(identity.server_id)
+        if self._resolver is not None:
+            self._resolver.synchronize()
+
+    def _on_router_info(self, text: bytes, nursery: trio.Nursery) -> None:
+        before = self._router.info
+        self._router.on_info(text)
+        info = self._router.info
+        self._core.meta_group.supercluster.on_router_info(info)
+        disconnected = tuple(sorted(info.disconnected_accounts))
+        self._core.nodes.update_local(replace(self._core.nodes.local, disconnected_accounts=disconnected))
+        self._core.nodes.announce()
+        if info.joins_nats_server:
+            self._core.meta_group.forbid_bootstrap()
+        self._subscriptions.on_router_info(info)
+        # Under a shared supervisor, lame duck mode and reloads arrive as control commands instead.
+        if self._plan.is_separate and info.lame_duck and not before.lame_duck:
+            nursery.start_soon(self._node.transfer_leadership)
+        if self._plan.is_separate and info.reloaded_ns > before.reloaded_ns and self._channel is not None:
+            self._channel.send(RequestReload(request_id=0))

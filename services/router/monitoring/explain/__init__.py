@@ -1,0 +1,1 @@
+"""Explains permission decisions and the delivery of a message."""

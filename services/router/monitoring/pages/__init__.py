@@ -1,0 +1,1 @@
+"""Builds the monitoring pages from the state of one router."""

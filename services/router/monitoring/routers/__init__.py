@@ -1,0 +1,1 @@
+"""Presents the several routers of a node as one server."""

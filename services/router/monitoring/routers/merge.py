@@ -1,0 +1,92 @@
+"""Merge the CONNZ, SUBSZ, KICK and LDM responses of a node's routers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from operator import itemgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from services.router.monitoring.pages import connz, subsz
+from services.shared.config.units import parse_duration_ns
+from services.shared.system.request_options import FILTERS, OptionsError, parse_request_options
+from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
+
+JsonObject: TypeAlias = dict[str, Any]
+
+_LISTS: Final = {
+    "CONNZ": connz.OPTION_TYPES,
+    "ACCOUNT.CONNZ": connz.OPTION_TYPES,
+    "SUBSZ": subsz.OPTION_TYPES,
+    "ACCOUNT.SUBSZ": subsz.OPTION_TYPES,
+}
+MERGED_ENDPOINTS: Final = frozenset((*_LISTS, "KICK", "LDM"))
+"""The endpoints that every router must answer. For the others, adding up counters is enough."""
+
+
+class _SortOrder(NamedTuple):
+    key: Callable[[JsonObject], Any]
+    descending: bool = True
+
+
+def _time(key: str) -> Callable[[JsonObject], str]:
+    # Without the zone, RFC 3339 times sort as text even when trailing zeros are left out.
+    return lambda row: str(row[key]).removesuffix("Z")
+
+
+_SORT_ORDERS: Final[Mapping[str, _SortOrder]] = {
+    "start": _SortOrder(_time("start"), descending=False),
+    "subs": _SortOrder(itemgetter("subscriptions")),
+    "pending": _SortOrder(itemgetter("pending_bytes")),
+    "msgs_to": _SortOrder(itemgetter("out_msgs")),
+    "msgs_from": _SortOrder(itemgetter("in_msgs")),
+    "bytes_to": _SortOrder(itemgetter("out_bytes")),
+    "bytes_from": _SortOrder(itemgetter("in_bytes")),
+    "last": _SortOrder(_time("last_activity")),
+    "idle": _SortOrder(_time("last_activity"), descending=False),
+    "uptime": _SortOrder(_time("start")),
+    "stop": _SortOrder(_time("stop")),
+    "reason": _SortOrder(itemgetter("reason"), descending=False),
+    "rtt": _SortOrder(lambda row: parse_duration_ns(row.get("rtt") or "0s")),
+}
+
+
+class MergedRequest:
+    """A request to one of `MERGED_ENDPOINTS`.
+
+    `body` asks each router for all rows up to the end of the requested page.
+    """
+
+    def __init__(self, endpoint: str, body: bytes) -> None:
+        self.body = body
+        self._options: JsonObject | None = None
+        if endpoint in _LISTS:
+            try:
+                self._options = parse_request_options(body, kind=endpoint, field_types={**FILTERS, **_LISTS[endpoint]})
+            except OptionsError:
+                return  # Every router answers with the same error.
+            self.body = encode_json(self._options | {"offset": 0, "limit": sum(connz.page_bounds(self._options))})
+
+    def merge(self, local: bytes, others: Sequence[bytes]) -> bytes:
+        """Combine the routers' responses into one."""
+        decoded = (parse_json(text, bytes_max=BULK_BYTES_MAX) for text in (local, *others))
+        responses = [response for response in decoded if "error" not in response]
+        if not responses:
+            return local
+        if self._options is not None:
+            self._merge_pages([response["data"] for response in responses], self._options)
+        return encode_json(responses[0])
+
+    def _merge_pages(self, pages: Sequence[JsonObject], options: JsonObject) -> None:
+        """Merge all pages into the first, in place."""
+        first, (offset, limit) = pages[0], connz.page_bounds(options)
+        first |= {"total": sum(page["total"] for page in pages), "offset": offset, "limit": limit}
+        if "connections" not in first:
+            rows = [row for page in pages for row in page.pop("subscriptions_list", ())][offset : offset + limit]
+            first |= {"subscriptions_list": rows} if rows else {}
+        elif first["connections"] is not None:
+            rows = sorted((row for page in pages for row in page["connections"] or ()), key=itemgetter("cid"))
+            if (order := _SORT_ORDERS.get(options.get("sort", ""))) is not None:
+                rows.sort(key=order.key, reverse=order.descending)
+            first["connections"] = rows[offset : offset + limit]
+            first["num_connections"] = len(first["connections"])

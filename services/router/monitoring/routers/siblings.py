@@ -1,0 +1,194 @@
+"""Present the routers of one node (`fleet { routers: N }`) as a single server.
+
+The first router sends the advertised cluster name and URLs to the others. A router that receives a monitoring request
+queries its siblings and merges their responses with its own. Connection counts are sent as they change.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol, TypeAlias
+
+import msgspec
+import trio
+
+from services.router.connections.counts import Count
+from services.router.monitoring.routers.node_counters import Counters
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.role_link.info import info_line
+from services.shared.telemetry.log import Logger
+from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
+
+QUERY_TIMEOUT_S: Final = 1.5
+POLL_S: Final = 1.0
+"""Refresh interval for the sibling counters used in system events."""
+
+
+class ClusterView(msgspec.Struct, tag=True):
+    """The cluster name and URLs that the first router advertises to clients."""
+
+    name: str
+    urls: tuple[str, ...] | None
+    ws_urls: tuple[str, ...] | None
+    leaving: bool
+
+
+class ForwardApi(msgspec.Struct, tag=True):
+    """Instructs a router to forward JetStream API requests to nats-server."""
+
+
+class Query(msgspec.Struct, tag=True):
+    """Requests a router's counters, and its response to a monitoring request if `endpoint` is set."""
+
+    id: int = 0
+    endpoint: str = ""
+    account: str = ""
+    body: bytes = b""
+
+
+class Report(msgspec.Struct, tag=True):
+    """The reply to a `Query`. `answer` is empty if there is none."""
+
+    id: int
+    counters: Counters
+    answer: bytes
+
+
+class CountsChanged(msgspec.Struct, tag=True):
+    """New connection counts of the sender by account and, from the first router, of all other servers together."""
+
+    local: Mapping[str, Count]
+    remote: Mapping[str, Count]
+
+
+class CloseSurplus(msgspec.Struct, tag=True):
+    """Connections that exceed their account's limit. Each router closes those that it has."""
+
+    cids: Sequence[int]
+
+
+_Message: TypeAlias = ClusterView | ForwardApi | Query | Report | CountsChanged | CloseSurplus
+
+
+class CountListener(Protocol):
+    """Follows the siblings' connection counts. `link` identifies a sibling."""
+
+    def on_sibling_opened(self) -> None:
+        """Handle a new link, whose router knows no counts yet."""
+
+    def on_sibling_counts(self, link: int, counts: CountsChanged) -> None:
+        """Handle changed counts."""
+
+    def on_sibling_closed(self, link: int) -> None:
+        """Handle the loss of a router and its connections."""
+
+    def on_surplus(self, cids: Sequence[int]) -> None:
+        """Handle `CloseSurplus`."""
+
+
+class Siblings:
+    """A `LinkHandler` for the node's other routers. `report` answers their queries."""
+
+    def __init__(
+        self,
+        engine: ForwardingEngine,
+        *,
+        report: Callable[[Query], Report],
+        on_cluster: Callable[[AdvertisedCluster], None],
+        log: Logger,
+    ) -> None:
+        self._engine = engine
+        self._report = report
+        self._on_cluster = on_cluster
+        self._log = log
+        self._counters: dict[int, Counters] = {}
+        self._view: ClusterView | None = None
+        self._forwards_api = False
+        self.on_api_forwarding: Callable[[], None] = lambda: None
+        self._ids = itertools.count(1)
+        self._queries: dict[int, trio.MemorySendChannel[bytes]] = {}
+        self.listener: CountListener | None = None
+
+    def counters(self) -> Sequence[Counters]:
+        """Return the latest counters of each sibling."""
+        return tuple(self._counters.values())
+
+    def announce(self, advertised: AdvertisedCluster) -> None:
+        """Broadcast the advertised cluster to the siblings."""
+        self._view = ClusterView(advertised.name, advertised.urls, advertised.ws_urls, advertised.lame_duck)
+        self._broadcast(self._view)
+
+    def forward_api(self) -> None:
+        """Instruct the siblings to forward JetStream API requests to nats-server."""
+        self._forwards_api = True
+        self._broadcast(ForwardApi())
+
+    def send_counts(self, *, local: Mapping[str, Count], remote: Mapping[str, Count]) -> None:
+        """Broadcast changed connection counts."""
+        self._broadcast(CountsChanged(local, remote))
+
+    def close_surplus(self, cids: Sequence[int]) -> None:
+        """Instruct the siblings to close connections that exceed an account's limit."""
+        self._broadcast(CloseSurplus(cids))
+
+    async def query(self, query: Query) -> list[bytes]:
+        """Query all siblings and return their responses. This also refreshes their counters."""
+        query, expected = msgspec.structs.replace(query, id=next(self._ids)), len(self._counters)
+        self._queries[query.id], receiver = trio.open_memory_channel[bytes](math.inf)
+        responses: list[bytes] = []
+        self._broadcast(query)
+        with trio.move_on_after(QUERY_TIMEOUT_S):
+            while len(responses) < expected:
+                responses.append(await receiver.receive())
+        del self._queries[query.id]
+        if len(responses) < expected:
+            self._log.warn(
+                f"{expected - len(responses)} of the node's routers did not answer; monitoring is incomplete"
+            )
+        return [answer for answer in responses if answer]
+
+    async def poll(self) -> None:
+        """Refresh the counters periodically until cancelled."""
+        while True:
+            await trio.sleep(POLL_S)
+            await self.query(Query())
+
+    def _broadcast(self, message: msgspec.Struct) -> None:
+        for cid in self._counters:
+            self._engine.send_to_peer(cid, info_line(message))
+
+    def on_open(self, cid: int) -> None:
+        self._counters[cid] = Counters()
+        if self._view is not None:
+            self._engine.send_to_peer(cid, info_line(self._view))
+        if self._forwards_api:
+            self._engine.send_to_peer(cid, info_line(ForwardApi()))
+        if self.listener is not None:
+            self.listener.on_sibling_opened()
+
+    def on_info(self, cid: int, text: bytes) -> None:
+        match decode_json(text, _Message, bytes_max=BULK_BYTES_MAX):
+            case ClusterView() as view:
+                self._on_cluster(
+                    AdvertisedCluster(name=view.name, urls=view.urls, ws_urls=view.ws_urls, lame_duck=view.leaving)
+                )
+            case ForwardApi():
+                self.on_api_forwarding()
+            case Query() as query:
+                self._engine.send_to_peer(cid, info_line(self._report(query)))
+            case Report() as report:
+                self._counters[cid] = report.counters
+                if report.id in self._queries:
+                    self._queries[report.id].send_nowait(report.answer)
+            case CountsChanged() as counts if self.listener is not None:
+                self.listener.on_sibling_counts(cid, counts)
+            case CloseSurplus(cids) if self.listener is not None:
+                self.listener.on_surplus(cids)
+
+    def on_close(self, cid: int) -> None:
+        del self._counters[cid]
+        if self.listener is not None:
+            self.listener.on_sibling_closed(cid)

@@ -1,0 +1,23 @@
+"""Account info comes from the stream worker's totals, and from each stream if those are incomplete."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import patch
+
+from services.jetstream_node.api.handlers import usage_collector
+from services.jetstream_node.storage.summaries import LedTotals
+from tests.unit.jetstream_node.api.serving.test_dispatcher import ALLOWED, open_api
+
+
+async def test_engine_and_registry_agree_on_the_checksum(tmp_path: Path) -> None:
+    async with open_api(tmp_path, limits=ALLOWED) as api:
+        for name, storage in (("A", "file"), ("B", "memory"), ("C", "file")):
+            await api.request(f"STREAM.CREATE.{name}", name=name, storage=storage)
+            await api.request(f"CONSUMER.CREATE.{name}.D", stream_name=name, config={"durable_name": "D"})
+        await api.request("STREAM.DELETE.A")
+        with patch.object(api.core.rpc, "call_leaders", side_effect=AssertionError("visited each stream")):
+            assert (await api.request("INFO"))["consumers"] == 2
+        # An earlier release reports no totals.
+        with patch.object(usage_collector, "read_led_totals", return_value=LedTotals()):
+            assert (await api.request("INFO"))["consumers"] == 2
