@@ -16,8 +16,8 @@
 use std::io;
 use std::ops::Range;
 
+use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey, NONCE_LEN};
 use natsfleet_streams::formats;
-use ring::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey, NONCE_LEN};
 
 use super::keys::{fill_random, Cipher, Key};
 
