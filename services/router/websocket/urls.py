@@ -43,12 +43,6 @@ def connect_urls(options: WebsocketOptions, *, bound_port: int, interface_addres
     return tuple(str(Endpoint(host=host, port=bound_port)) for host in hosts)
 
 
-def listener_url(options: WebsocketOptions, *, bound_port: int) -> str:
-    """The URL for the log and the ports file."""
-    scheme = "wss" if options.tls is not None else "ws"
-    return f"{scheme}://{Endpoint(host=options.host, port=bound_port)}"
-
-
 def parse_endpoint(text: str, *, default_port: int) -> Endpoint:
     """Parse `host`, `host:port`, `[ipv6]` or `[ipv6]:port`; raise ValueError otherwise.
 

@@ -5,7 +5,6 @@ Subjects are formatted as in Go, because configured usernames, monitoring output
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
@@ -57,10 +56,6 @@ class PeerCertificate(Struct, frozen=True, kw_only=True):
     def has_identity(self) -> bool:
         """Whether the certificate has a subject or an alternative name."""
         return bool(self.emails or self.dns_names or self.uris or self.subject)
-
-    def is_pinned(self, pins: Iterable[str]) -> bool:
-        """Return whether the public key's hex SHA-256 digest is in `pins`."""
-        return self.spki_sha256 in (pin.lower() for pin in pins)
 
 
 def malformed_errors() -> tuple[type[Exception], ...]:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.websocket.urls import Endpoint, connect_urls, info_endpoint, listener_url, parse_endpoint
-from services.shared.config.options.tls import TlsOptions
+from services.router.websocket.urls import Endpoint, connect_urls, info_endpoint, parse_endpoint
 from services.shared.config.options.websocket import WebsocketOptions
 
 INTERFACES = ("10.0.0.5", "2001:db8::5")
@@ -26,11 +25,6 @@ def test_connect_urls_prefer_advertise_then_the_host_then_the_interfaces() -> No
     assert urls(WebsocketOptions(host="127.0.0.1")) == ("127.0.0.1:8080",)
     assert urls(WebsocketOptions()) == ("10.0.0.5:8080", "[2001:db8::5]:8080")
     assert urls(WebsocketOptions(host="::")) == ("10.0.0.5:8080", "[2001:db8::5]:8080")
-
-
-def test_listener_url_scheme_reflects_tls() -> None:
-    assert listener_url(WebsocketOptions(host="127.0.0.1"), bound_port=8080) == "ws://127.0.0.1:8080"
-    assert listener_url(WebsocketOptions(host="::1", tls=TlsOptions()), bound_port=443) == "wss://[::1]:443"
 
 
 def test_parse_endpoint() -> None:

@@ -115,8 +115,6 @@ def test_key_and_certificate_digests() -> None:
     certificate = parse_certificate(encoded)
     assert certificate.cert_sha256 == hashlib.sha256(encoded).hexdigest()
     assert certificate.spki_sha256 == hashlib.sha256(key).hexdigest()
-    assert certificate.is_pinned([certificate.spki_sha256.upper()])
-    assert not certificate.is_pinned(["0" * 64])
 
 
 @pytest.mark.parametrize("encoded", [b"", b"x", der(((Oid.COMMON_NAME, "a"),))[:-1]])
