@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import ssl
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
@@ -252,7 +251,7 @@ async def test_tls_clients_match_recordings(server_kind: ServerKind, authority: 
         websocket {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}
         mqtt {{ listen: "127.0.0.1:-1" }}
     """
-    https_context = ssl.create_default_context(cafile=str(authority.ca_file))
+    https_context = authority.client_context()
     https_context.check_hostname = False
     async with (
         running_server(server_kind, config=config) as server,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import signal
-import ssl
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any
@@ -128,7 +127,7 @@ async def test_tls_and_websocket_clients_match_over_https(authority: Certificate
         tls {{ {files}, ca_file: "{authority.ca_file}", verify: true, timeout: 3 }}
         websocket {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}
     """
-    https_context = ssl.create_default_context(cafile=str(authority.ca_file))
+    https_context = authority.client_context()
     https_context.check_hostname = False
     responses = []
     for kind in (ServerKind.NATSFLEET, ServerKind.NATS_SERVER):

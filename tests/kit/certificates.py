@@ -102,6 +102,8 @@ class CertificateAuthority:
     ) -> ssl.SSLContext:
         """Return a client TLS context that trusts this CA and presents `certificate`, if given."""
         context = ssl.create_default_context(cafile=self.ca_file)
+        # Like many that users make, these certificates lack extensions that Python requires from 3.13 on.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if certificate is not None:
             context.load_cert_chain(certificate.cert_file, certificate.key_file)
         if max_version is not None:

@@ -120,7 +120,7 @@ async def test_https_needs_no_client_certificate(authority: CertificateAuthority
         }}
     """
     async with running_server(OURS, config=config) as server:
-        context = ssl.create_default_context(cafile=str(authority.ca_file))
+        context = authority.client_context()
         context.check_hostname = False
         page = await get(server, "/varz", tls=context)
         assert page.status == 200
