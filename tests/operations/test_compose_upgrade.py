@@ -25,6 +25,7 @@ def run_under_load(project, operation):
     project.until_completed("edge-streams")
     project.up(compose_config())
     pauses = asyncio.run(Workload().run_during(operation))
+    print("longest pauses:", pauses)
     assert pauses["publish"] <= PAUSE_MAX_S, pauses
 
 

@@ -82,9 +82,10 @@ def test_documented_make_targets_exist() -> None:
 
 
 def test_documented_ci_stages_exist() -> None:
-    stages = re.search(r"^STAGES=\((.*)\)$", (ROOT / ".ci" / "stages").read_text(), re.MULTILINE)
-    assert stages is not None
-    assert f"stages: {stages[1]}" in (ROOT / "CONTRIBUTING.md").read_text()
+    stages = dict(re.findall(r"^(QUICK|REST)=\((.*)\)$", (ROOT / ".ci" / "stages").read_text(), re.MULTILINE))
+    for target, names in (("test", stages["QUICK"]), ("test-all", stages["REST"])):
+        listed = ", ".join(f"`{name}`" for name in names.split())
+        assert f"| `make {target}` | {listed} |" in (ROOT / "tests/README.md").read_text()
 
 
 def test_documented_subcommands_exist() -> None:
