@@ -2,12 +2,16 @@
 
 import itertools
 import json
+import re
+import select
 import socket
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
 from tests.faults.lengths import is_long_run
+from tests.kit.eventually import eventually_blocking
 from tests.operations.compose_project import compose_config, config_of
 
 MIB = 1 << 20
@@ -15,27 +19,30 @@ BATCH_BYTES = 2 * MIB
 REFUSE = b"NATS/1.0\r\nNats-Expected-Stream: OTHER\r\n\r\n"
 """A message with these headers shows whether there is room for it, without being stored."""
 BATCHES_IN_FLIGHT = 32
-INSUFFICIENT_RESOURCES, WRONG_STREAM, TOO_MANY_REQUESTS = 10023, 10060, 10167
+INSUFFICIENT_RESOURCES, WRONG_STREAM, TOO_MANY_REQUESTS, UNAVAILABLE = 10023, 10060, 10167, 10008
 
 
 class Client:
     def __init__(self):
-        self.socket = socket.create_connection(("127.0.0.1", 4222), timeout=60)
-        self._lines = self.socket.makefile("rb")
-        self._inbox = b"reply.%d" % self.socket.getsockname()[1]
-        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true}\r\nSUB %s 1\r\n' % self._inbox)
+        self.socket = socket.create_connection(("127.0.0.1", 4222), timeout=120)
+        self._inbox, self._numbers, self._received = b"reply.%d" % self.socket.getsockname()[1], itertools.count(), b""
+        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true}\r\nSUB %s.* 1\r\n' % self._inbox)
 
-    def request(self, subject, payload=b"", headers=b"NATS/1.0\r\n\r\n"):
-        sizes = len(headers), len(headers) + len(payload)
-        self.socket.sendall(b"HPUB %s %s %d %d\r\n%s%s\r\n" % (subject, self._inbox, *sizes, headers, payload))
-        while not (line := self._lines.readline()).startswith(b"{"):
-            assert line, "the server closed the connection"
-            if line.startswith(b"PING"):
-                self.socket.sendall(b"PONG\r\n")
-        return json.loads(line)
+    def request(self, subject, payload=b"", headers=b"NATS/1.0\r\n\r\n", *, within_s=60):
+        """Return the response, or None if the server is silent for `within_s`."""
+        reply, sizes = b"%s.%d" % (self._inbox, next(self._numbers)), (len(headers), len(headers) + len(payload))
+        self.socket.sendall(b"HPUB %s %s %d %d\r\n%s%s\r\n" % (subject, reply, *sizes, headers, payload))
+        while not (found := re.search(rb"(?ms)^H?MSG %s .*?^(\{[^\r]*)\r\n" % re.escape(reply), self._received)):
+            if not select.select([self.socket], [], [], within_s)[0]:
+                return None
+            data = self.socket.recv(1 << 16)
+            assert data, "the server closed the connection"
+            self.socket.sendall(b"PONG\r\n" * data.count(b"PING\r\n"))
+            self._received += data
+        self._received = self._received[found.end() :]
+        return json.loads(found[1])
 
     def close(self):
-        self._lines.close()
         self.socket.close()
 
 
@@ -75,8 +82,10 @@ def fill(client, batches):
     while True:
         for batch in itertools.islice(batches, BATCHES_IN_FLIGHT):
             client.socket.sendall(batch)
-        error = client.request(b"s.probe", bytes(MIB - len(REFUSE)), REFUSE)["error"]
-        if error["err_code"] not in (WRONG_STREAM, TOO_MANY_REQUESTS):
+        # A leader that steps down, as when the disk stalls, does not answer the publishes that it has not committed.
+        probe = partial(client.request, b"s.probe", bytes(MIB - len(REFUSE)), REFUSE, within_s=10)
+        error = eventually_blocking(probe, what="an answer to a publish")["error"]
+        if error["err_code"] not in (WRONG_STREAM, TOO_MANY_REQUESTS, UNAVAILABLE):
             return error
 
 

@@ -290,9 +290,9 @@ async def test_stored_mqtt_record(planted_server, mqtt5):
 @pytest.mark.parametrize(
     ("target", "endpoint", "pattern"),
     [
-        ("jetstream_node.api.dispatcher:ApiDispatcher.execute", "STREAM.PURGE.S", "STREAM.PURGE.*"),
-        ("jetstream_node.api.lock_scopes:LockScopes.choose", "STREAM.PURGE.S", "STREAM.PURGE.*"),
-        ("jetstream_node.api.dispatcher:ApiDispatcher.answer", "STREAM.NAMES", "STREAM.NAMES"),
+        ("jetstream_node.api.serving.dispatcher:ApiDispatcher.execute", "STREAM.PURGE.S", "STREAM.PURGE.*"),
+        ("jetstream_node.api.serving.lock_scopes:LockScopes.choose", "STREAM.PURGE.S", "STREAM.PURGE.*"),
+        ("jetstream_node.api.serving.dispatcher:ApiDispatcher.answer", "STREAM.NAMES", "STREAM.NAMES"),
     ],
 )
 async def test_jetstream_request(planted_server, target, endpoint, pattern):
@@ -308,7 +308,7 @@ async def test_jetstream_request(planted_server, target, endpoint, pattern):
 
 
 async def test_jetstream_subscription(planted_server):
-    target, unit = "jetstream_node.api.server:ApiServer._match", "a JetStream subscription"
+    target, unit = "jetstream_node.api.serving.server:ApiServer._match", "a JetStream subscription"
     async with (
         planted_server(JETSTREAM, target, unit=unit, role="jetstream") as (server, arm),
         jetstream_client(server, "a") as js,
