@@ -19,6 +19,7 @@ from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import demands_credentials, load_options
 from services.shared.config.options.node import Options
+from services.shared.telemetry.log import sanitize_line
 from services.shared.telemetry.release import SERVER_PROGRAM
 
 RUN_AS_VARIABLE: Final = "NATSFLEET_RUN_AS"
@@ -87,4 +88,8 @@ def _is_open(options: Options) -> bool:
 
 
 def _log(level: str, text: str) -> None:
-    print(f"[{os.getpid()}] {time.strftime('%Y/%m/%d %H:%M:%S')} [{level}] {text}", file=sys.stderr, flush=True)
+    print(
+        f"[{os.getpid()}] {time.strftime('%Y/%m/%d %H:%M:%S')} [{level}] {sanitize_line(text)}",
+        file=sys.stderr,
+        flush=True,
+    )

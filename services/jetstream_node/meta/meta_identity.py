@@ -9,7 +9,7 @@ from services.jetstream_node.meta.announcement import Announcement
 
 UNKNOWN: Final = 0
 LEGACY: Final = 1
-"""The ID of clusters that were bootstrapped without one (release faf2cff)."""
+"""The ID of clusters that were bootstrapped without one (release 0.1.0)."""
 _ID_BYTES: Final = 6
 
 

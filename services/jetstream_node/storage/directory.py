@@ -32,7 +32,7 @@ class LockedDirectory(NamedTuple):
 def lock_store(store_dir: str, *, name: str) -> LockedDirectory:
     """Lock the configured store. Fail if another server is using it.
 
-    An existing `jetstream-<name>` directory takes precedence. Release faf2cff creates one for a second server on the
+    An existing `jetstream-<name>` directory takes precedence. Release 0.1.0 creates one for a second server on the
     same `store_dir`.
     """
     default = os.path.join(store_dir, DIRECTORY)

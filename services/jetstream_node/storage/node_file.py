@@ -36,7 +36,7 @@ STORE_FORMAT: Final = 1
 
 
 class StoredNode(msgspec.Struct, frozen=True):
-    """The file contents. Release faf2cff uses only the first three fields, and 8623047 drops the last three."""
+    """The file contents. Release 0.1.0 uses only the first three fields, and 0.2.0 drops the last three."""
 
     node_id: int = field(name="number")
     voted_for: int = field(name="follows")

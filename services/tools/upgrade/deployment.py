@@ -26,7 +26,10 @@ class Deployment(Protocol):
     """
 
     has_shared_build: bool
-    """Whether an ordinary command replaces all nodes at once that differ from one build. They must then not stay mixed."""
+    """Whether one name, such as an image tag, selects the build of all nodes.
+
+    An ordinary command then replaces at once all nodes that run another build, so a failed upgrade must be rolled back.
+    """
 
     def resolve(self, node: Node, build: str) -> str:
         """Resolve a tag or symlink to an immutable build identifier."""
@@ -53,7 +56,7 @@ class Deployment(Protocol):
         """Start a stopped node with this build."""
 
     def set_shared_build(self, node: Node, build: str) -> None:
-        """Make this the build that ordinary commands give the node, if one name selects the build of all nodes."""
+        """Point the name that all nodes share at this build. Do nothing without `has_shared_build`."""
 
     def release(self, node: Node) -> None:
         """Drop what was kept in order to start the node again, now that it has caught up."""

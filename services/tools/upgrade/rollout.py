@@ -68,6 +68,7 @@ class Rollout:
         targets = {node: self._deployment.resolve(node, build) for node in self._nodes}
         journal, first = self._journal, self._nodes[0]
         if self._deployment.has_shared_build:
+            # If `--to` is the shared tag, an interrupted run has moved it back to the old build.
             if build in journal.resolved and targets[first] == journal.previous.get(first.handle):
                 targets = dict.fromkeys(self._nodes, journal.resolved[build])
             journal.resolved = {build: targets[first]}
@@ -129,7 +130,7 @@ class Rollout:
 
     def _check_admin(self, node: Node) -> None:
         """Check the system user, and that it reaches this node instead of a namesake in another cluster."""
-        found = re.search(r"server ID is (\w+)", self._admin(node, "check"))  # release 8623047 prints no ID
+        found = re.search(r"server ID is (\w+)", self._admin(node, "check"))  # release 0.2.0 prints no ID
         if found and found[1] != fetch_varz(node)["server_id"]:
             raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
 
