@@ -60,7 +60,12 @@ $(VENV)/.bytecode: $(VENV)/.deps $(PYTHON_SOURCES)
 	@$(BIN)/python -m compileall -q services
 	@touch $@
 
-build: $(VENV)/.native $(BIN)/natsfleet $(VENV)/.bytecode ## Build the engine into .venv
+# The build stops if the two sides of the engine's interface, or another generated file, no longer agree.
+$(VENV)/.generated: $(VENV)/.deps $(RUST_SOURCES) $(wildcard spec/*.py spec/*.toml services/shared/engine/*.py*) pyproject.toml
+	@$(BIN)/python spec/generate.py --check
+	@touch $@
+
+build: $(VENV)/.generated $(VENV)/.native $(BIN)/natsfleet $(VENV)/.bytecode ## Build the engine into .venv
 
 up: build ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)

@@ -19,12 +19,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bench import process_table
-from bench.attacks import ATTACKS
-from bench.paused_thread import paused_thread
-from bench.prerequisites import REPOSITORY, find_nats_server, load_generator, our_command
-from bench.servers import LaunchSpec, Server, ServerGroup
-from bench.topologies import HOST
+from bench.comparison.topologies import HOST
+from bench.kit import process_table
+from bench.kit.attacks import ATTACKS
+from bench.kit.prerequisites import REPOSITORY, find_nats_server, load_generator, our_command
+from bench.kit.servers import LaunchSpec, Server, ServerGroup
+from tests.kit.paused_thread import paused_thread
 
 BUSY = "busy"
 BLOCKED = "blocked"
@@ -62,7 +62,7 @@ def start_attacker(name: str, server: Server, seconds: float, extra_args: Sequen
     """Start a process that runs the attack for `seconds`."""
     if name == BUSY:
         return subprocess.Popen([sys.executable, "-c", _BUSY_PROGRAM, str(seconds)])
-    command = [sys.executable, "-m", "bench.attacks", name, HOST, str(server.load_port), str(seconds)]
+    command = [sys.executable, "-m", "bench.kit.attacks", name, HOST, str(server.load_port), str(seconds)]
     return subprocess.Popen([*command, *extra_args], cwd=REPOSITORY)
 
 

@@ -18,11 +18,11 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.api_client import ApiClient
+from bench.comparison.rounds import run_generator
 from bench.hostile import MEGABYTE, resident_bytes
-from bench.prerequisites import find_nats_server, load_generator, our_command
-from bench.rounds import run_generator
-from bench.servers import LaunchSpec, Server, StorageSpec
+from bench.kit.api_client import ApiClient
+from bench.kit.prerequisites import find_nats_server, load_generator, our_command
+from bench.kit.servers import LaunchSpec, Server, StorageSpec
 
 INFO = "STREAM.INFO.BENCH"
 _FILL_SECONDS_MAX = 900.0

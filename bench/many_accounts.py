@@ -23,12 +23,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bench.certificate import write_certificate
-from bench.prerequisites import find_nats_server, load_generator, our_command
-from bench.process_table import cpu_seconds, proportional_bytes
-from bench.rounds import RoundFailedError, run_generator
-from bench.servers import LaunchSpec, Server, ServerFailedError, StorageSpec
-from bench.tenants import issue_tenants
+from bench.comparison.rounds import RoundFailedError, run_generator
+from bench.kit.certificate import write_certificate
+from bench.kit.prerequisites import find_nats_server, load_generator, our_command
+from bench.kit.process_table import cpu_seconds, proportional_bytes
+from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec
+from bench.kit.tenants import issue_tenants
 
 MEBIBYTE = 1 << 20
 LOADING_AT_ONCE = 64

@@ -20,9 +20,9 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bench.prerequisites import find_nats_server, our_command
-from bench.servers import LaunchSpec, Server, free_port
-from bench.topologies import HOST
+from bench.comparison.topologies import HOST
+from bench.kit.prerequisites import find_nats_server, our_command
+from bench.kit.servers import LaunchSpec, Server, free_port
 
 ROUND_SECONDS = 3.0
 _GAP_SECONDS = 0.001

@@ -17,10 +17,10 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bench.comparison.topologies import HOST
 from bench.hostile import MEGABYTE, resident_bytes
-from bench.prerequisites import find_nats_server, our_command
-from bench.servers import LaunchSpec, Server
-from bench.topologies import HOST
+from bench.kit.prerequisites import find_nats_server, our_command
+from bench.kit.servers import LaunchSpec, Server
 
 _SEND_BYTES_MAX = 1 << 20
 _RECEIVE_BYTES = 1 << 20

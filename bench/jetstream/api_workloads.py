@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from bench.comparison.results import extract_metrics
 from bench.jetstream import operations
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.operations import IN_FLIGHT, Operation
 from bench.jetstream.workload import Setting
-from bench.results import extract_metrics
 
 STREAMS = 300
 WATCHED_KEYS = 1_000

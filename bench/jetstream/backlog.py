@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from bench import process_table
+from bench.comparison.results import extract_metrics
 from bench.jetstream import disk, probe
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.workload import Setting
-from bench.results import extract_metrics
+from bench.kit import process_table
 
 _TAIL_BYTES = 32 * 1024 * 1024
 _FILL_BYTES_IN_FLIGHT = 4 * 1024 * 1024

@@ -7,14 +7,14 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from bench.cases import Case
+from bench.comparison.cases import Case
+from bench.comparison.results import ServerResults, build_row
+from bench.comparison.rounds import Comparison, RoundFailedError
 from bench.jetstream import api_workloads, backlog, nats_cli, operations
 from bench.jetstream.api_workloads import RepeatedRequest
 from bench.jetstream.deployment import FAILURES, Deployment
 from bench.jetstream.workload import Setting, Workload
-from bench.results import ServerResults, build_row
-from bench.rounds import Comparison, RoundFailedError
-from bench.servers import LaunchSpec
+from bench.kit.servers import LaunchSpec
 
 _IDLE_SECONDS_MIN = 1.0
 

@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bench import process_table
-from bench.api_client import ApiClient, ApiError
-from bench.rounds import RoundFailedError, run_generator, wait_quiet
-from bench.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, free_port
-from bench.topologies import HOST, Node, build_nodes
+from bench.comparison.rounds import RoundFailedError, run_generator, wait_quiet
+from bench.comparison.topologies import HOST, Node, build_nodes
+from bench.kit import process_table
+from bench.kit.api_client import ApiClient, ApiError
+from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, free_port
 
 # Everything that a slow, overloaded or broken server can cause.
 FAILURES = (RoundFailedError, ServerFailedError, ApiError, OSError)

@@ -10,8 +10,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from bench.prerequisites import find_nats_server, our_command
-from bench.servers import LaunchSpec
+from bench.kit.prerequisites import find_nats_server, our_command
+from bench.kit.servers import LaunchSpec
 
 
 def build_parser(description: str | None) -> argparse.ArgumentParser:

@@ -11,12 +11,12 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from bench import process_table
+from bench.comparison.results import extract_metrics
+from bench.comparison.rounds import RoundFailedError
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.workload import Setting
-from bench.prerequisites import find_nats_cli
-from bench.results import extract_metrics
-from bench.rounds import RoundFailedError
+from bench.kit import process_table
+from bench.kit.prerequisites import find_nats_cli
 
 MEBIBYTE = 1024 * 1024
 _RUN_SECONDS_MAX = 120.0

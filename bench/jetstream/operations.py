@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from bench.api_client import API_PREFIX
+from bench.kit.api_client import API_PREFIX
 
 IN_FLIGHT = 16
 PAYLOAD = "x" * 128

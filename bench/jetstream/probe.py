@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.api_client import API_PREFIX, ApiClient, ApiError
+from bench.kit.api_client import API_PREFIX, ApiClient, ApiError
 
 STREAM, SUBJECT = "PROBE", "probe"
 # The default request timeout of the official clients.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
+from bench.comparison.rounds import Schedule
 from bench.jetstream.deployment import Deployment
-from bench.rounds import Schedule
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

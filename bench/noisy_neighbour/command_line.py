@@ -17,11 +17,11 @@ from collections.abc import Generator, Sequence
 from bench.jetstream.backlog import Backlog
 from bench.jetstream.deployment import FAILURES, Deployment
 from bench.jetstream.entry_point import build_parser, launches, positive
+from bench.kit.prerequisites import load_generator
+from bench.kit.servers import LaunchSpec
 from bench.noisy_neighbour import loads
 from bench.noisy_neighbour.loads import Plan, Round
 from bench.noisy_neighbour.report import format_table
-from bench.prerequisites import load_generator
-from bench.servers import LaunchSpec
 
 
 def _run_rounds(launch: LaunchSpec, plan: Plan, load: str, *, replicas: int) -> Generator[Round, None, None]:

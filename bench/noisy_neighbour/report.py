@@ -5,8 +5,8 @@ from __future__ import annotations
 import statistics
 from collections.abc import Mapping, Sequence
 
+from bench.comparison.results import ratio
 from bench.noisy_neighbour.loads import Round
-from bench.results import ratio
 
 
 def summarize(rounds: Sequence[Round]) -> dict[str, float]:

@@ -8,13 +8,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from bench import process_table
+from bench.comparison.rounds import RoundFailedError
 from bench.jetstream.deployment import FAILURES, Deployment
-from bench.prerequisites import load_generator
-from bench.rounds import RoundFailedError
+from bench.kit import process_table
+from bench.kit.prerequisites import load_generator
+from bench.kit.servers import LaunchSpec
 from bench.scale import recovery
 from bench.scale.dimensions import Dimension
-from bench.servers import LaunchSpec
 
 MEBIBYTE = 1024 * 1024
 # The budget is checked between batches.

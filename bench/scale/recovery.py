@@ -6,11 +6,11 @@ import json
 import random
 import time
 
-from bench.api_client import ApiClient, Response
+from bench.comparison.rounds import RoundFailedError
 from bench.jetstream import operations
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.operations import Operation
-from bench.rounds import RoundFailedError
+from bench.kit.api_client import ApiClient, Response
 
 # Checking every object would itself be a heavy load.
 _SAMPLE = 100

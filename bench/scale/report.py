@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bench.results import ratio
+from bench.comparison.results import ratio
 from bench.scale.measurement import Measurement
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from bench.jetstream import operations
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.entry_point import build_parser, launches, positive
-from bench.prerequisites import load_generator
+from bench.kit.prerequisites import load_generator
 from bench.scale import dimensions
 from bench.scale.dimensions import Dimension
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+import msgspec
 import trio
 from msgspec.structs import replace
 
@@ -18,22 +19,14 @@ from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
-from services.jetstream_node.transport.tags import (
-    ANNOUNCEMENT_TAG,
-    BACKUP_TAG,
-    PARKED_TAG,
-    REJECTED_TAG,
-    REQUEST_TAG,
-    RESPONSE_TAG,
-    RPC_TAG,
-    USAGE_TAG,
-)
+from services.jetstream_node.streams.accounts import limit_storage
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, BACKUP_TAG, RESPONSE_TAG, RPC_TAG, USAGE_TAG
 from services.jetstream_node.wiring import Api, Core
 from services.jetstream_node.worker_events import WorkerEvents
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.events import Delivery
-from services.shared.engine.operations import SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
-from services.shared.engine.streams import META, PACKET
+from services.shared.engine.messages import PACKET, PARKED_TAG, REJECTED_TAG, REQUEST_TAG, Subscription
+from services.shared.engine.operations import META, BatchLimits, SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
@@ -105,11 +98,11 @@ class JetStreamNode:
             subjects = core.publisher.subjects
             core.store.subscribe(
                 [
-                    (system, subjects.raft(core.leaders.local_id), "", PACKET),
-                    (system, HELLO, "", ANNOUNCEMENT_TAG),
-                    (system, subjects.rpc, "", RPC_TAG),
-                    (system, subjects.handoff, "", REQUEST_TAG),
-                    (system, subjects.usage, "", USAGE_TAG),
+                    Subscription(system, subjects.raft(core.leaders.local_id), PACKET),
+                    Subscription(system, HELLO, ANNOUNCEMENT_TAG),
+                    Subscription(system, subjects.rpc, RPC_TAG),
+                    Subscription(system, subjects.handoff, REQUEST_TAG),
+                    Subscription(system, subjects.usage, USAGE_TAG),
                 ]
             )
         if not core.settings.standalone:
@@ -191,11 +184,12 @@ class JetStreamNode:
         memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
         core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
         core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
-        core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        core.store.operate_nowait(limit_storage(None, memory_bytes, file_bytes))
         budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
         streams_bytes = None if is_configured else budget.streams
         core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted))
-        core.store.operate_nowait(SetBatchLimits(core.settings.options.limits.batch))
+        batch_limits = core.settings.options.limits.batch
+        core.store.operate_nowait(SetBatchLimits(msgspec.convert(batch_limits, BatchLimits, from_attributes=True)))
         core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
 
     async def transfer_leadership(self) -> None:

@@ -17,7 +17,7 @@ from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.streams.accounts import ClusterTrafficWarning, apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG, REQUEST_TAG
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
@@ -33,6 +33,7 @@ from services.shared.engine.events import (
     PeerInfoReceived,
     SlowConsumer,
 )
+from services.shared.engine.messages import REQUEST_TAG, Message, Subscription
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.process.control import (
     AccountLookupDone,
@@ -127,7 +128,7 @@ class JetStreamService:
 
     def _count_internal_error(self) -> None:
         if (system := self._core.publisher.system) is not None:
-            self._core.resources.engine.publish([(system, INTERNAL_ERRORS.encode(), b"", 0, JETSTREAM_ROLE.encode())])
+            self._core.resources.engine.publish([Message(system, INTERNAL_ERRORS.encode(), JETSTREAM_ROLE.encode())])
 
     # Startup.
 
@@ -139,8 +140,8 @@ class JetStreamService:
             subjects = core.publisher.subjects
             core.store.subscribe(
                 [
-                    (system, subjects.domain_hello, "", ANNOUNCEMENT_TAG),
-                    (system, META_GROUP, subjects.group_id, ANNOUNCEMENT_TAG),
+                    Subscription(system, subjects.domain_hello, ANNOUNCEMENT_TAG),
+                    Subscription(system, META_GROUP, ANNOUNCEMENT_TAG, subjects.group_id),
                 ]
             )
             # Interest and requests cross a gateway on different connections, so a request could overtake its inbox.
@@ -149,7 +150,7 @@ class JetStreamService:
     def _start_loading_accounts(self, nursery: trio.Nursery) -> None:
         operators, system = self._plan.options.operators, self._core.publisher.system
         if operators.enabled and system is not None:
-            self._core.store.subscribe([(system, LOAD_ACCOUNT, "", LOAD_ACCOUNT_TAG)])
+            self._core.store.subscribe([Subscription(system, LOAD_ACCOUNT, LOAD_ACCOUNT_TAG)])
             nursery.start_soon(self._loading.remove_markers)
         nursery.start_soon(self._loading.load_stream_owners)
 

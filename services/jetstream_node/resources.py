@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.jetstream_node.memory_budget import MemoryBudget, divide_memory
 from services.jetstream_node.meta.meta_identity import new_meta_id
@@ -26,10 +27,9 @@ from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
 from services.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.limits import engine_limits
+from services.shared.engine.native import ForwardingEngine, StreamWorker
 from services.shared.engine.operations import SetMetaId
-from services.shared.engine.streams import BacklogLimits, StreamWorker
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
@@ -85,12 +85,13 @@ def open_resources(
     disk_bytes = usable_bytes(directory)
     numbers = AccountNumbers()
     # "routes" makes the engine advertise its subscriptions. Its only peer is the router.
-    limits = engine_limits(options, memory_bytes=host_memory_bytes) | {
-        "routes": True,
-        "gateways": False,
-        "siblings": False,
-        "resolves_accounts": False,
-    }
+    limits = replace(
+        engine_limits(options, memory_bytes=host_memory_bytes),
+        routes=True,
+        gateways=False,
+        siblings=False,
+        resolves_accounts=False,
+    )
     engine = ForwardingEngine(limits, seed=seed, io_threads=0)
     register_accounts(engine, options, numbers)
     system, clustered = system_account(options), configured_cluster(options) is not None
@@ -110,10 +111,8 @@ def open_resources(
         node=node_file.node_id,
         system_account=numbers.number(system or SYSTEM_ACCOUNT),
         raft_prefix=cluster_subjects(options, node_file).raft_prefix,
-        backlog_limits=BacklogLimits(
-            bytes_max=settings.max_buffered_bytes or memory_budget.backlog,
-            messages_max=settings.max_buffered_messages or None,
-        ),
+        backlog_bytes_max=settings.max_buffered_bytes or memory_budget.backlog,
+        backlog_messages_max=settings.max_buffered_messages or None,
         keys=keys.for_engine(),
     )
     worker.operate(SetMetaId(node_file.meta_id))

@@ -16,7 +16,8 @@ from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, map_handlers
+from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.parking import RequestParking
 from services.jetstream_node.api.serving.routing import RequestRouter
@@ -172,8 +173,8 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
     reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log, domain=domain)
     local = Announcement(
-        node_id=worker.peer_id[0],
-        storage_epoch=worker.peer_id[1],
+        node_id=worker.peer_id.node,
+        storage_epoch=worker.peer_id.storage_epoch,
         incarnation=store.incarnation,
         name=settings.name,
         server_id=identity.server_id,
@@ -251,7 +252,7 @@ def build_api(core: Core) -> Api:
         spool_directory=None if settings.options.encryption_key else settings.directory,
         max_payload=settings.max_payload,
     )
-    handlers = map_handlers(
+    handlers = Handlers(
         StreamHandlers(store, assigner, core.rpc, core.info_builder, capacity, settings),
         ConsumerHandlers(
             core.lifecycle,
@@ -269,7 +270,9 @@ def build_api(core: Core) -> Api:
         ImportHandler(store, max_payload=settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
     )
-    dispatcher = ApiDispatcher(handlers, standalone=settings.standalone)
+    dispatcher = ApiDispatcher(
+        each if settings.standalone and each.needs_cluster else each.bind(handlers) for each in ENDPOINTS
+    )
     router = RequestRouter(store, core.leaders, core.reconciler, core.nodes, standalone=settings.standalone)
     server = ApiServer(
         dispatcher, core.registry.accounts, router, publisher, settings, log, reads=core.reads, parking=core.parking
@@ -283,7 +286,7 @@ def build_monitoring(core: Core, router: RouterLink, info: ServerInfo, loading: 
     health = HealthMonitor(
         core.store, core.registry, core.reconciler, core.nodes, leaders, router, list_unloaded=loading.list_unloaded
     )
-    collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine, core.settings.name)
+    collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine)
     return SystemEndpoints(
         core.resources.engine,
         core.publisher.system,

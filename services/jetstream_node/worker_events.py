@@ -14,8 +14,8 @@ from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.storage.key_rotation import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
-from services.shared.engine.operations import Incident
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
+from services.shared.engine.stream_events import Incident, RoleName
 
 
 class WorkerEvents:
@@ -63,7 +63,7 @@ class WorkerEvents:
         if problem := self._meta.format_problem():
             self._halt(f"Can't run JetStream: {problem}")
 
-    def on_role_change(self, group: int, role: str, leader: int, term: int) -> None:
+    def on_role_change(self, group: int, role: RoleName, leader: int, term: int) -> None:
         """Record a group's new leader and this node's role in it."""
         self._leaders.update(group, leader, term=term)
         if group == META:
@@ -78,13 +78,13 @@ class WorkerEvents:
 
     def on_incident(self, group: int, incident: Incident) -> None:
         """React to a replica incident, or report it to the operator."""
-        match incident.what:
+        match incident.kind:
             case "checkpoint_wanted":
                 self._meta.start_checkpoint()
             case "reencrypted":
                 self._rotation.retire_earlier_keys(self._meta.reencrypt)
             case "readable" | "unreadable":
-                self._reconciler.on_readable_change(group, incident.what == "readable")
+                self._reconciler.on_readable_change(group, incident.kind == "readable")
             case "recovered" if group == META and incident.index:
                 self._meta.on_entries_lost(first=incident.index, last=incident.last)
                 self._incidents.report(group, replace(incident, last=incident.index - 1))

@@ -7,7 +7,7 @@ the reason.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -19,6 +19,7 @@ from services.shared.config.options.operators import OperatorOptions
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import ANY_KIND, Claims, get_strings, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.system.server_info import ServerBlock
 from services.shared.wire.json_text import encode_json
 
 STATUS_OK: Final = 200
@@ -49,7 +50,7 @@ class ClaimsHandler:
         operators: OperatorOptions,
         *,
         system_account: str,
-        server: Callable[[], dict[str, Any]],
+        server: Callable[[], ServerBlock],
         is_active: Callable[[str], bool],
     ) -> None:
         self._profile = select_profile(operators)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
@@ -40,7 +40,7 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
 from services.shared.role_link.dialer import LinkDialer
-from services.shared.system.server_info import server_info
+from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS
@@ -130,9 +130,9 @@ class Resolver:
             is_active=self._loader.is_in_use,
         )
 
-    def _server(self) -> dict[str, Any]:
+    def _server(self) -> ServerBlock:
         self._seq += 1
-        return self._info.to_json(seq=self._seq, now_ns=time.time_ns())
+        return self._info.to_block(seq=self._seq, now_ns=time.time_ns())
 
     async def serve(self) -> int:
         """Run until the supervisor sends a stop command or exits. Return the exit code."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import Protocol, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol, TypeAlias
 
 import trio
 
@@ -28,10 +28,11 @@ from services.shared.engine.events import (
     ConnectionClosed,
     ConnectReceived,
     Delivery,
+    Direction,
     Event,
     LatencySampled,
     MessageTraced,
-    MqttEvent,
+    MqttStep,
     PeerErrorReceived,
     PeerInfoReceived,
     PermissionViolation,
@@ -54,8 +55,10 @@ EVENTS_MAX = 512
 PREFIXES_MAX = 1024
 """Number of closed connections whose log prefix is cached for late trace events."""
 
+_ARROWS: Final[Mapping[Direction, str]] = {"in": "<<-", "out": "->>", "internal": "<->"}
+
 _AwaitedEvent: TypeAlias = (
-    ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived | MqttEvent
+    ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived | MqttStep
 )
 """The events that a connection cannot go on without. If another event fails, only its log line or report is lost."""
 
@@ -109,7 +112,7 @@ class EventDispatcher:
         self._log = core.log
         self._system = system
         self._on_message = on_message
-        self.on_mqtt: Callable[[MqttEvent], None] | None = None
+        self.on_mqtt: Callable[[MqttStep], None] | None = None
         self.on_unknown_account: Callable[[str], None] = lambda name: None
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
@@ -141,7 +144,8 @@ class EventDispatcher:
             try:
                 self._dispatch(event)
             except Exception as error:
-                report_internal_error(self._log, f"the router's handler of {type(event).__name__}", error)
+                kind = type(event.event if isinstance(event, MqttStep) else event)
+                report_internal_error(self._log, f"the router's handler of {kind.__name__}", error)
                 if isinstance(event, _AwaitedEvent):
                     self._engine.close(event.cid, CloseReason.INTERNAL_ERROR, errors.INTERNAL_ERROR)
         self._system.flush(from_engine=True)
@@ -154,7 +158,7 @@ class EventDispatcher:
                 self._on_message(event)
             case ConnectReceived():
                 if self._leafnodes is None or not self._leafnodes.on_connect(event.cid, event.json):
-                    self._connect_handler.handle_connect(event.cid, event.json, event.accepted)
+                    self._connect_handler.handle_connect(event.cid, event.json, event.accept_info)
             case ClientAdmitted():
                 account = self._numbers.name(event.account)
                 self._counts.increment(account)
@@ -163,7 +167,7 @@ class EventDispatcher:
                 self._on_closed(event)
             case ConnectionAccepted():
                 self._log.debug(
-                    f"{client_from_accept(event.cid, event.accepted).log_prefix} - Client connection created"
+                    f"{client_from_accept(event.cid, event.accept_info).log_prefix} - Client connection created"
                 )
             case PermissionViolation():
                 violation = format_violation(event.kind, event.subject, event.queue, event.sid)
@@ -197,7 +201,7 @@ class EventDispatcher:
                 self._system.on_message_traced(event)
             case ProtocolTrace():
                 self._trace(event)
-            case _ if isinstance(event, MqttEvent) and self.on_mqtt is not None:
+            case MqttStep() if self.on_mqtt is not None:
                 self.on_mqtt(event)
             case _:
                 raise ValueError(f"unexpected engine event {type(event).__name__}")
@@ -226,8 +230,8 @@ class EventDispatcher:
     def _on_client_closed(self, event: ConnectionClosed) -> None:
         cid = event.cid
         client = self._connect_handler.remove(cid)
-        if client is None and event.accepted:
-            client = client_from_accept(cid, event.accepted)
+        if client is None and event.accept_info:
+            client = client_from_accept(cid, event.accept_info)
         prefix, closed = "", None
         if event.metadata:
             metadata = decode_metadata(event.metadata)
@@ -264,10 +268,10 @@ class EventDispatcher:
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
     def _trace(self, event: ProtocolTrace) -> None:
-        prefix = self._prefix(event.cid)
-        self._log.trace(f"{prefix} - {event.arrow} [{event.line.decode(errors='replace')}]")
-        if event.payload and not is_callout_message(event.line):
-            self._log.trace(f"{prefix} - {event.arrow} {format_payload(event.payload)}")
+        prefix, arrow = self._prefix(event.cid), _ARROWS[event.direction]
+        self._log.trace(f"{prefix} - {arrow} [{event.line.decode(errors='replace')}]")
+        if event.body and not is_callout_message(event.line):
+            self._log.trace(f"{prefix} - {arrow} {format_payload(event.body)}")
 
     def _prefix(self, cid: int) -> str:
         """Return a connection's log prefix. Events may still arrive after the connection has closed."""
@@ -275,7 +279,7 @@ class EventDispatcher:
             return prefix
         if self._leafnodes is not None and (prefix := self._leafnodes.log_prefix(cid)):
             return prefix
-        views = self._engine.views.connections([cid])
+        views = self._engine.connections([cid])
         if not views:
             return self._prefixes.get(cid, f"cid:{cid}")
         raw_metadata, accept_info = views[0].metadata, views[0].accept_info

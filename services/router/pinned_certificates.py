@@ -18,7 +18,7 @@ def close_unpinned(core: RouterCore, topology: Topology, *, old: Options, new: O
     """Recheck the TLS connections of each block whose pins changed."""
     unpinned: list[int] = []
     for cids, pins in _affected(core, topology, old, new):
-        for cid, chain in zip(cids, core.engine.views.peer_certificates(cids), strict=True):
+        for cid, chain in zip(cids, core.engine.peer_certificates(cids), strict=True):
             if not matches_pins(chain[0] if chain else None, pins):
                 unpinned.append(cid)
     if unpinned:
@@ -58,7 +58,7 @@ def _new_pins(old: TlsOptions | None, new: TlsOptions | None) -> frozenset[str]:
 
 def _tls_clients(core: RouterCore, connection_type: ConnectionType) -> Iterator[int]:
     """Yield the TLS connections of one port, including those that have not sent CONNECT."""
-    for view in core.engine.views.connections():
+    for view in core.engine.connections():
         client = decode_metadata(view.metadata) if view.metadata else core.connect_handler.pending_client(view.cid)
         if client is not None and client.connection_type is connection_type and client.tls_version:
             yield view.cid

@@ -31,9 +31,9 @@ from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.limits import engine_limits, io_pool_size
-from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.engine.native import CompiledPermissions, ForwardingEngine
+from services.shared.engine.rules import compile_permissions
 from services.shared.process.control import ControlChannel
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import trio
 
-from bench.paused_thread import cpu_ticks, paused_thread
 from tests.faults.canary import run_canary
+from tests.kit.paused_thread import cpu_ticks, paused_thread
 from tests.kit.raw_client import RawClient, open_connection, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 

@@ -14,20 +14,20 @@ from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import UNAUTHENTICATED, RouterConfig
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.node import Options
-from services.shared.engine.limits import engine_limits, payload_limit, subscription_limit
-from services.shared.engine.manual import ManualEngine
+from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.rules import compile_permissions
 from services.shared.identity.permissions import Permissions
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.log import Logger
 from tests.fuzz.keys import NOW_S
+from tests.kit.stepped_engine import SteppedEngine
 
 IDENTITY: Final = Identity(server_id="N" * 56, server_name="fuzz", xkey="")
 SILENT_LOG: Final = Logger(lambda level, text: None)
 
 
-def start_engine(options: Options) -> ManualEngine:
-    return ManualEngine(engine_limits(options, memory_bytes=1 << 30), seed=1)
+def start_engine(options: Options) -> SteppedEngine:
+    return SteppedEngine(options)
 
 
 def install(options: Options) -> RouterConfig:
@@ -59,7 +59,7 @@ def install(options: Options) -> RouterConfig:
     return config
 
 
-def admit(engine: ManualEngine, permissions: Permissions | None, limits: ConnectionLimits) -> None:
+def admit(engine: SteppedEngine, permissions: Permissions | None, limits: ConnectionLimits) -> None:
     handover = replace(
         UNAUTHENTICATED,
         cid=engine.next_cid(),

@@ -6,22 +6,19 @@ import itertools
 import os
 import select
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-import msgspec
-
-from services.jetstream_node.schema.decoding import from_json
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage.commands import Command
-from services.jetstream_node.storage.queries import Query
-from services.jetstream_node.streams.staging import engine_config
+from services.jetstream_node.streams.staging import encode_engine_config
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine import operations
+from services.shared.engine.commands import Command
 from services.shared.engine.limits import engine_limits
-from services.shared.engine.stream_events import RequestCompleted
-from services.shared.engine.streams import BacklogLimits, StreamIdentity, StreamWorker
+from services.shared.engine.native import ForwardingEngine, StreamWorker
+from services.shared.engine.queries import Query
+from services.shared.engine.stream_events import RequestCompleted, RequestFailed
 
 TIMEOUT_S: Final = 60
 
@@ -39,7 +36,9 @@ class LocalStreams:
             node=1,
             system_account=0,
             raft_prefix="raft",
-            backlog_limits=BacklogLimits(),
+            backlog_bytes_max=None,
+            backlog_messages_max=None,
+            keys=[],
         )
         self._request_ids = itertools.count(1)
         self._group = 0
@@ -52,13 +51,13 @@ class LocalStreams:
     def replace_stream(self, config: StreamConfig) -> None:
         if self._is_open:
             self._is_open = False
-            self._request(lambda request_id: self._worker.remove_stream(self._group, request_id))
+            self._request(partial(self._worker.operate, operations.RemoveStream(self._group)))
         self._group += 1
-        identity = StreamIdentity(
+        setup = operations.StreamSetup(
             name=config.name,
             account=1,
             group=self._group,
-            origin=1,
+            process_id=1,
             domain="",
             ack_account="",
             system_account=0,
@@ -66,29 +65,27 @@ class LocalStreams:
             seed=1,
             payload_bytes_max=1 << 20,
         )
-        text, voters = _encode(engine_config(config)), [self._worker.peer_id]
+        placement = operations.Placement([self._worker.peer_id], [1])
         self._request(
-            lambda request_id: self._worker.open_stream(identity, text, request_id, initial_voters=voters, nodes=[1])
+            partial(self._worker.operate, operations.OpenStream(setup, encode_engine_config(config), placement))
         )
         self._is_open = True
 
     def call(self, call: Command[object] | Query[object]) -> object:
         send = self._worker.query if isinstance(call, Query) else self._worker.command
-        response = self._request(lambda request_id: send(self._group, _encode(call), request_id))
-        return from_json(msgspec.json.decode(response), call.result_type())
+        return self._request(partial(send, self._group, call))
 
-    def _request(self, send: Callable[[int], None]) -> str:
-        send(request_id := next(self._request_ids))
+    def _request(self, send: Callable[[int], None]) -> object:
+        try:
+            send(request_id := next(self._request_ids))
+        except (ValueError, OverflowError) as error:
+            raise invalid_json(str(error)) from None
         while True:
             events = self._worker.events(at_most=1000)
             for event in events:
                 if isinstance(event, RequestCompleted) and event.request_id == request_id:
-                    if event.failure is not None:
-                        raise ApiError(event.failure.err_code, event.failure.description)
-                    return event.json or ""
+                    return event.reply
+                if isinstance(event, RequestFailed) and event.request_id == request_id:
+                    raise ApiError(event.error.err_code, event.error.description)
             if not events and not select.select([self._worker.events_fd], [], [], TIMEOUT_S)[0]:
                 raise TimeoutError("the stream worker did not answer")
-
-
-def _encode(value: object) -> str:
-    return msgspec.json.encode(to_json(value)).decode()

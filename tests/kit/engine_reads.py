@@ -6,9 +6,9 @@ import re
 
 import trio
 
-from bench.paused_thread import paused_thread
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block
+from tests.kit.paused_thread import paused_thread
 from tests.kit.servers import Server
 
 _CHANGING = re.compile(rb'"(ts|active|pause_remaining)":("[^"]*"|\d+)')

@@ -19,7 +19,7 @@ from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
-from tests.golden.manual_router import IDENTITY
+from tests.golden.stepped_router import IDENTITY
 from tests.kit.call_counts import count_calls
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config

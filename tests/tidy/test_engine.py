@@ -71,7 +71,7 @@ def test_imports_are_found_in_every_form() -> None:
     assert imported_modules(source, depth=2) == {"a", "b", "c", "d"}
 
 
-@pytest.mark.parametrize("crate", ["core", "streams", "drive"])
+@pytest.mark.parametrize("crate", ["core", "streams", "driver", "jetstream"])
 def test_top_level_modules_have_no_import_cycle(crate: str) -> None:
     imports: dict[str, set[str]] = {}
     for path in paths(f"engine/{crate}/src", suffix=".rs"):

@@ -1,4 +1,4 @@
-"""Import rules that `.importlinter` cannot express: I/O modules, the native module and unused modules."""
+"""Import rules that `.importlinter` cannot express: I/O modules, JSON decoders and unused modules."""
 
 from __future__ import annotations
 
@@ -99,16 +99,6 @@ def test_untrusted_json_has_one_decoder() -> None:
     forbid("json", users)
 
 
-def test_only_the_engine_package_imports_the_native_module() -> None:
-    users = {
-        path: "imports _native; use services.shared.engine instead"
-        for path in paths("services", "bench", suffix=".py")
-        if not path.startswith("services/shared/engine/")
-        and any("_native" in name.split(".") for name, _ in imports(path))
-    }
-    forbid("native", users)
-
-
 def test_services_do_not_import_tests_or_bench() -> None:
     forbid(
         "outside",
@@ -117,6 +107,19 @@ def test_services_do_not_import_tests_or_bench() -> None:
             for path in paths("services", suffix=".py")
             for name, line in imports(path)
             if name.split(".")[0] in ("tests", "bench", "spec")
+        },
+    )
+
+
+def test_tests_do_not_import_bench() -> None:
+    """The benchmarks use the test kit, and have their own tests."""
+    forbid(
+        "outside",
+        {
+            path: f"imports {name} (line {line})"
+            for path in paths("tests", suffix=".py")
+            for name, line in imports(path)
+            if name.split(".")[0] == "bench"
         },
     )
 

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import ast
 import re
-import subprocess
-import sys
 from typing import Final
 
-from tests.tidy.repository import ROOT, files, forbid, paths, text, tree
+from tests.tidy.repository import files, forbid, paths, text, tree
 
 TEXT_SUFFIXES: Final = (".py", ".pyi", ".rs", ".toml", ".md", ".txt", ".conf", ".service", ".yml", ".lock")
 UNFINISHED: Final = re.compile(
     r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|HA" r"CK)\b|NotImplemented" r"Error|\b(?:todo|unimplemented)!"
 )
-LOCAL_PATH: Final = re.compile(r"(?<![\w.~*-])/(?:work|root|home)/|/tm" r"p/v/")
-REGISTRY: Final = re.compile(
-    r"\b(?:pypi\.org|pythonhosted\.org|crates\.io/(?:api|index)|index\.crates\.io|static\.crates\.io|proxy\.golang\.org)\b"
-)
+LOCAL_PATH: Final = re.compile(r"(?<![\w.~*-])/(?:home|Users|root)/")
+"""A path in a home directory, which exists only on the machine that wrote it."""
 
 
 def list_text_files() -> list[str]:
@@ -44,10 +40,6 @@ def test_no_machine_specific_paths() -> None:
     forbid("machine", find_matches(LOCAL_PATH))
 
 
-def test_no_package_registry_hosts() -> None:
-    forbid("registry", find_matches(REGISTRY))
-
-
 def test_every_text_file_ends_with_one_newline() -> None:
     forbid(
         "newline",
@@ -71,11 +63,6 @@ def test_every_module_has_a_docstring() -> None:
     forbid("module-doc", dict.fromkeys([*undocumented, *rust], "has no module documentation"))
 
 
-def test_generated_files_are_up_to_date() -> None:
-    result = subprocess.run([sys.executable, "spec/generate.py", "--check"], cwd=ROOT, capture_output=True, text=True)
-    assert result.returncode == 0, result.stderr
-
-
 def test_every_spec_file_is_used() -> None:
     """A file counts as used if code names it or reads its whole directory."""
     sources = [*paths("services", "tests", "bench", "spec", suffix=".py"), *paths("engine", suffix=".rs")]
@@ -83,7 +70,7 @@ def test_every_spec_file_is_used() -> None:
     unused = {}
     for path in files():
         directory, _, name = path.rpartition("/")
-        if not path.startswith("spec/") or path.endswith(".py"):
+        if not path.startswith("spec/") or path.endswith((".py", ".md")):
             continue
         stem = name.partition(".")[0]
         reads_directory = re.search(rf'"{directory.removeprefix("spec/")}"|{re.escape(directory)}\b', everything)

@@ -1,8 +1,7 @@
 //! The engine's part in the JetStream API.
 
-use natsfleet_drive::streams::{AuditEncoder as Encoder, AuditedRequest};
+use natsfleet_streams::api::{AuditEncoder as Encoder, AuditedRequest};
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
 
 /// Encodes audit advisories for the requests that the control plane answers.
 #[pyclass]
@@ -17,18 +16,18 @@ impl AuditEncoder {
         Self { encoder: Encoder::new(server, domain, seed) }
     }
 
-    /// Returns the advisory for a `request` of subject, header block and payload.
-    fn encode<'py>(
+    /// Returns the advisory for a request and its response.
+    fn encode(
         &mut self,
-        py: Python<'py>,
         account: &str,
-        request: (Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>),
+        subject: &[u8],
+        headers: &[u8],
+        body: &[u8],
         response: &[u8],
         now_ns: i64,
-    ) -> Bound<'py, PyBytes> {
-        let (subject, headers, body) = (request.0.as_bytes(), request.1.as_bytes(), request.2.as_bytes());
+    ) -> Vec<u8> {
         let mut out = Vec::with_capacity(1024 + 2 * response.len());
         self.encoder.push(&mut out, &AuditedRequest { account, subject, headers, body, response }, now_ns);
-        PyBytes::new(py, &out)
+        out
     }
 }

@@ -1,8 +1,10 @@
 //! Backup archives for Python.
 
-use natsfleet_drive::streams::backup;
+use natsfleet_streams::backup::{self, JoinSide, Summary};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+
+use crate::convert::Out;
 
 fn value_error(error: backup::Malformed) -> PyErr {
     PyValueError::new_err(error.0)
@@ -36,14 +38,17 @@ impl FileStoreReader {
     }
 }
 
+/// Summarizes the messages with a sequence above `after`.
 #[pyfunction]
-fn summarize_entries(entries: &[u8], after: u64) -> String {
-    backup::summarize(entries, after)
+#[pyo3(signature = (entries, *, after=0))]
+fn summarize_entries(entries: &[u8], after: u64) -> Out<Summary> {
+    Out(backup::summarize(entries, after))
 }
 
+/// Joins two buffers by sequence until either one ends.
 #[pyfunction]
-fn join_entries(left: &[u8], right: &[u8]) -> [(usize, Vec<u8>); 2] {
-    backup::join(left, right).map(|side| (side.consumed, side.matched))
+fn join_entries(left: &[u8], right: &[u8]) -> Out<[JoinSide; 2]> {
+    Out(backup::join(left, right))
 }
 
 #[pyfunction]

@@ -1,11 +1,16 @@
 //! The store of a stopped node as a Python object.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use natsfleet_drive::storage::encryption::Keys;
-use natsfleet_drive::storage::offline;
+use natsfleet_jetstream::storage::encryption::Keys;
+use natsfleet_jetstream::storage::offline;
 use pyo3::prelude::*;
+
+use crate::convert::{In, Out};
+use crate::interface::operations::{ArchiveChunk, DataKey};
+use crate::interface::queries::{Query, QueryReply};
 
 /// Reads a store without changing it.
 #[pyclass(unsendable)]
@@ -14,15 +19,15 @@ pub struct OfflineStore(offline::OfflineStore);
 #[pymethods]
 impl OfflineStore {
     #[new]
-    fn new(directory: PathBuf, node: u32, keys: Vec<(u64, String, [u8; 32])>) -> io::Result<Self> {
-        offline::OfflineStore::open(&directory, node, Keys::from_parts(keys)?).map(Self)
+    fn new(directory: PathBuf, node: u32, keys: In<Vec<DataKey>>) -> io::Result<Self> {
+        offline::OfflineStore::open(&directory, node, Keys::from_parts(keys.0)?).map(Self)
     }
 
     fn take_findings(&mut self) -> Vec<String> {
         self.0.take_findings()
     }
 
-    fn meta_entries(&mut self, after: u64) -> Vec<(u64, Vec<u8>)> {
+    fn meta_entries(&mut self, after: u64) -> BTreeMap<u64, Vec<u8>> {
         self.0.meta_entries(after)
     }
 
@@ -30,11 +35,11 @@ impl OfflineStore {
         self.0.open_stream(directory, group)
     }
 
-    fn query(&mut self, query: &str) -> io::Result<String> {
-        self.0.query(query)
+    fn query(&mut self, query: In<Query>) -> io::Result<Out<QueryReply>> {
+        self.0.query(query.0).map(Out)
     }
 
-    fn archive(&mut self, first: u64, size: usize) -> io::Result<(u64, Vec<u8>)> {
-        self.0.archive(first, size)
+    fn archive(&mut self, first: u64, size: usize) -> io::Result<Out<ArchiveChunk>> {
+        self.0.archive(first, size).map(|(next_seq, data)| Out(ArchiveChunk { next_seq, data }))
     }
 }

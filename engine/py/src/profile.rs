@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use natsfleet_profile::{next_tick, thread_name, Location, Session};
+use natsfleet_profile::{next_tick, thread_name, Session};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
@@ -13,6 +13,8 @@ extern "C" {
 
 /// `(thread name, is main, tick, frames innermost first, sample count, CPU nanoseconds)`
 type Row = (String, bool, u64, Vec<usize>, u64, u64);
+/// `(function, file, line)`
+type Location = (String, String, u32);
 
 /// A running profile. It ends when closed.
 #[pyclass]

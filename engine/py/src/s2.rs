@@ -1,31 +1,31 @@
 //! S2 sessions. Python completes the handshake, then moves the session into the engine.
 
 use natsfleet_core::transport::s2::{encode_snappy, CompressionMode, Level, Writer};
-use natsfleet_drive as drive;
+use natsfleet_driver as driver;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-create_exception!(_native, S2Error, PyException, "The peer sent an invalid S2 stream.");
+create_exception!(native, S2Error, PyException, "The peer sent an invalid S2 stream.");
 
 /// The S2 codec of one connection. Unusable after the handover to the engine.
 #[pyclass]
 pub struct S2Session {
-    session: Option<drive::S2Session>,
+    session: Option<driver::S2Session>,
 }
 
 impl S2Session {
     /// Moves the session out for the handover.
-    pub fn take(&mut self) -> PyResult<drive::S2Session> {
+    pub fn take(&mut self) -> PyResult<driver::S2Session> {
         self.session.take().ok_or_else(handed_over)
     }
 
-    fn session(&self) -> PyResult<&drive::S2Session> {
+    fn session(&self) -> PyResult<&driver::S2Session> {
         self.session.as_ref().ok_or_else(handed_over)
     }
 
-    fn session_mut(&mut self) -> PyResult<&mut drive::S2Session> {
+    fn session_mut(&mut self) -> PyResult<&mut driver::S2Session> {
         self.session.as_mut().ok_or_else(handed_over)
     }
 }
@@ -48,7 +48,7 @@ impl S2Session {
     #[new]
     #[pyo3(signature = (mode, *, rtt_ns=0, thresholds_ns=Vec::new()))]
     fn new(mode: &str, rtt_ns: u64, thresholds_ns: Vec<u64>) -> PyResult<Self> {
-        Ok(Self { session: Some(drive::S2Session::new(parse_mode(mode, thresholds_ns)?, rtt_ns)) })
+        Ok(Self { session: Some(driver::S2Session::new(parse_mode(mode, thresholds_ns)?, rtt_ns)) })
     }
 
     /// The effective mode, which is never `s2_auto`.

@@ -1,14 +1,17 @@
 //! TLS configurations and sessions. Python drives the handshake, then moves the session into the engine.
 
-use natsfleet_drive::tls;
+use natsfleet_driver::tls;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-create_exception!(_native, TlsConfigError, PyValueError, "The TLS configuration is invalid.");
-create_exception!(_native, TlsError, PyException, "The TLS session failed.");
-create_exception!(_native, NotTlsError, TlsError, "The peer does not speak TLS.");
+use crate::convert::In;
+use crate::interface::certificates::CertificatePair;
+
+create_exception!(native, TlsConfigError, PyValueError, "The TLS configuration is invalid.");
+create_exception!(native, TlsError, PyException, "The TLS session failed.");
+create_exception!(native, NotTlsError, TlsError, "The peer does not speak TLS.");
 
 fn config_error(error: tls::TlsConfigError) -> PyErr {
     TlsConfigError::new_err(error.to_string())
@@ -20,19 +23,6 @@ fn session_error(error: tls::TlsError) -> PyErr {
         NotTlsError::new_err(text)
     } else {
         TlsError::new_err(text)
-    }
-}
-
-/// An object with the attributes `chain` and `key`.
-#[derive(FromPyObject)]
-struct Pair {
-    chain: Vec<Vec<u8>>,
-    key: Vec<u8>,
-}
-
-impl From<Pair> for tls::CertificatePair {
-    fn from(Pair { chain, key }: Pair) -> Self {
-        Self { chain, key }
     }
 }
 
@@ -49,10 +39,10 @@ impl TlsServer {
     /// Validates the configuration; certificates and keys are DER. Raises TlsConfigError with nats-server's message.
     #[new]
     #[pyo3(signature = (*, certificates, roots, system_roots, verify, min_version, cipher_suites, curves, pinned_certs))]
-    #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
+    #[expect(clippy::too_many_arguments, reason = "Python passes them by name")]
     fn new(
         py: Python<'_>,
-        certificates: Vec<Pair>,
+        certificates: In<Vec<CertificatePair>>,
         roots: Vec<Vec<u8>>,
         system_roots: bool,
         verify: bool,
@@ -63,7 +53,7 @@ impl TlsServer {
     ) -> PyResult<Self> {
         let pins: Result<Vec<_>, _> = pinned_certs.iter().map(|pin| tls::parse_pin(pin)).collect();
         let spec = tls::TlsServerSpec {
-            certificates: certificates.into_iter().map(Into::into).collect(),
+            certificates: certificates.0,
             roots: if system_roots { tls::Roots::System(roots) } else { tls::Roots::Configured(roots) },
             verify,
             min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
@@ -99,10 +89,10 @@ impl TlsClient {
     /// Validates the configuration; certificates and keys are DER. Raises TlsConfigError with nats-server's message.
     #[new]
     #[pyo3(signature = (*, certificates, roots, system_roots, insecure, min_version, cipher_suites, curves, pinned_certs))]
-    #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
+    #[expect(clippy::too_many_arguments, reason = "Python passes them by name")]
     fn new(
         py: Python<'_>,
-        certificates: Vec<Pair>,
+        certificates: In<Vec<CertificatePair>>,
         roots: Vec<Vec<u8>>,
         system_roots: bool,
         insecure: bool,
@@ -113,7 +103,7 @@ impl TlsClient {
     ) -> PyResult<Self> {
         let pins: Result<Vec<_>, _> = pinned_certs.iter().map(|pin| tls::parse_pin(pin)).collect();
         let spec = tls::TlsClientSpec {
-            certificates: certificates.into_iter().map(Into::into).collect(),
+            certificates: certificates.0,
             roots: if system_roots { tls::Roots::System(roots) } else { tls::Roots::Configured(roots) },
             insecure,
             min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,

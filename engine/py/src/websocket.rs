@@ -1,20 +1,21 @@
 //! WebSocket sessions. Python completes the handshake, then moves the session into the engine.
 
 use natsfleet_core::transport::websocket::Flate;
-use natsfleet_drive as drive;
+use natsfleet_driver as driver;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::engine::WebsocketArgs;
+use crate::convert::In;
+use crate::interface::handover::WsOptions;
 
-create_exception!(_native, WebsocketError, PyException, "The peer sent an invalid WebSocket frame.");
+create_exception!(native, WebsocketError, PyException, "The peer sent an invalid WebSocket frame.");
 
 /// The WebSocket codec of one connection. Unusable after the handover to the engine.
 #[pyclass]
 pub struct WebsocketSession {
-    session: Option<drive::WsSession>,
+    session: Option<driver::WsSession>,
     flate: Flate,
     replies: Vec<u8>,
     closed: bool,
@@ -22,11 +23,11 @@ pub struct WebsocketSession {
 
 impl WebsocketSession {
     /// Moves the session out for the handover.
-    pub fn take(&mut self) -> PyResult<drive::WsSession> {
+    pub fn take(&mut self) -> PyResult<driver::WsSession> {
         self.session.take().ok_or_else(handed_over)
     }
 
-    fn session_mut(&mut self) -> PyResult<&mut drive::WsSession> {
+    fn session_mut(&mut self) -> PyResult<&mut driver::WsSession> {
         self.session.as_mut().ok_or_else(handed_over)
     }
 }
@@ -40,8 +41,8 @@ impl WebsocketSession {
     /// Creates a session with the negotiated options. Clients must pass an unpredictable `mask_seed`.
     #[new]
     #[pyo3(signature = (options, *, mask_seed=None))]
-    fn new(options: WebsocketArgs, mask_seed: Option<u64>) -> Self {
-        let session = Some(drive::WsSession::new(options.into(), mask_seed));
+    fn new(options: In<WsOptions>, mask_seed: Option<u64>) -> Self {
+        let session = Some(driver::WsSession::new(options.0, mask_seed));
         Self { session, flate: Flate::new(), replies: Vec::new(), closed: false }
     }
 

@@ -3,7 +3,7 @@
 //! The input is a byte of options, a chunk size, and parts that are separated by `PART`. The first part is a consumer's
 //! state. The options say whether the others are archive entries, single messages, or the files of an older nats-server.
 
-use natsfleet_streams::backup::{join, summarize, FileStoreReader};
+use natsfleet_streams::backup::{join, summarize, FileStoreReader, Summary};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::store::MemoryBlocks;
 use natsfleet_streams::stream::{decode_messages, Effects, InboundKind, Stream, StreamConfig, StreamSetup};
@@ -42,34 +42,22 @@ pub fn backup_archive(data: &[u8]) {
         1 => convert_file_store(&parts.collect::<Vec<_>>(), chunk.into()).unwrap_or_default(),
         _ => parts.flat_map(encode_entry).collect(),
     };
-    let summary = Summary::of(&entries, 0);
+    let summary = checked_summary(&entries, 0);
     let (first_half, second_half) = entries.split_at(entries.len() / 2);
     let [left, right] = join(first_half, second_half);
     assert!(left.consumed <= first_half.len() && right.consumed <= second_half.len());
-    if summary.is_valid {
+    if summary.invalid_seq == 0 {
         let batches = split_batches(&entries, usize::from(chunk) + 1);
         assert!(batches.concat() == entries[..summary.end], "the messages depend on chunking");
         restore(usize::from(options >> 2) % FEATURES.len(), &batches, &summary, state);
     }
 }
 
-/// The result of `summarize`.
-struct Summary {
-    start: usize,
-    end: usize,
-    messages: u64,
-    last_seq: u64,
-    is_valid: bool,
-}
-
-impl Summary {
-    fn of(entries: &[u8], after: u64) -> Self {
-        let json: Value = serde_json::from_str(&summarize(entries, after)).expect("a summary is JSON");
-        let [start, end, messages, last_seq, invalid_seq] = ["start", "end", "messages", "last_seq", "invalid_seq"]
-            .map(|field| json[field].as_u64().expect("the field is a number"));
-        assert!(start <= end && end <= entries.len() as u64 && last_seq >= after, "{json}");
-        Self { start: start as usize, end: end as usize, messages, last_seq, is_valid: invalid_seq == 0 }
-    }
+/// Summarizes the messages after a sequence, and checks that the result lies within the entries.
+fn checked_summary(entries: &[u8], after: u64) -> Summary {
+    let summary = summarize(entries, after);
+    assert!(summary.start <= summary.end && summary.end <= entries.len() && summary.last_seq >= after, "{summary:?}");
+    summary
 }
 
 /// Returns the little-endian number at a position, padded with zeros.
@@ -107,7 +95,7 @@ fn convert_file_store(files: &[&[u8]], first_seq: u64) -> Option<Vec<u8>> {
     let entries: Vec<u8> =
         blocks.iter().flat_map(|block| reader.convert(block).expect("the first pass accepted the block")).collect();
     assert!(entries.len() <= blocks.iter().map(|block| block.len()).sum(), "the entries outgrow the blocks");
-    assert_eq!(Summary::of(&entries, 0).end, entries.len(), "the conversion wrote an incomplete entry");
+    assert_eq!(checked_summary(&entries, 0).end, entries.len(), "the conversion wrote an incomplete entry");
     Some(entries)
 }
 
@@ -117,8 +105,8 @@ fn split_batches(entries: &[u8], chunk: usize) -> Vec<Vec<u8>> {
     // Each summary reads the whole buffer, so the number of chunks is limited.
     for chunk in entries.chunks(chunk.max(entries.len() / 32)) {
         buffer.extend_from_slice(chunk);
-        let summary = Summary::of(&buffer, after);
-        assert!(summary.is_valid, "validity depends on chunking");
+        let summary = checked_summary(&buffer, after);
+        assert!(summary.invalid_seq == 0, "validity depends on chunking");
         batches.extend((summary.messages > 0).then(|| buffer[summary.start..summary.end].to_vec()));
         buffer.drain(..summary.end);
         after = summary.last_seq;
@@ -226,10 +214,11 @@ impl Leader {
     }
 
     fn command(&mut self, command: Value) -> Value {
-        self.stream.submit_command(&command.to_string(), 1, self.now_ns, &mut self.out);
+        let command = serde_json::from_value(command).expect("the command is well-formed");
+        self.stream.submit_command(command, 1, self.now_ns, &mut self.out);
         self.settle();
         let (_, response) = self.out.responses.pop().expect("every command gets a response");
-        serde_json::from_str(&response.expect("the command is valid")).expect("a response is JSON")
+        json!(response.expect("the command is valid"))
     }
 
     fn request(&mut self, kind: InboundKind, subject: &[u8], payload: &[u8]) {
@@ -258,14 +247,17 @@ impl Leader {
         {
             self.request(InboundKind::DirectGet, b"$JS.API.DIRECT.GET.S", request.as_bytes());
         }
-        let info = self.stream.query(r#"{"info":{"subjects_filter":">"}}"#, self.now_ns).expect("the query is valid");
-        let info: Value = serde_json::from_str(&info).expect("a response is JSON");
+        let mut query = |query: Value| {
+            let query = serde_json::from_value(query).expect("the query is well-formed");
+            self.stream.query(query, self.now_ns).map(|reply| json!(reply))
+        };
+        let info = query(json!({"info": {"subjects_filter": ">"}})).expect("the query is valid");
         // The longest list of deleted sequences would take most of the fuzzer's time.
-        let details =
-            json!({"info": {"deleted_details": info["state"]["num_deleted"].as_u64() < Some(1000)}}).to_string();
-        for query in [&details, r#"{"message":{"last_by_subj":"a.*"}}"#, r#"{"consumers":{}}"#, r#"{"states":{}}"#] {
+        let details = json!({"info": {"deleted_details": info["state"]["num_deleted"].as_u64() < Some(1000)}});
+        let by_subject = json!({"message": {"last_by_subj": "a.*"}});
+        for each in [details, by_subject, json!({"consumers": {}}), json!({"consumer_states": {}})] {
             // The message may not exist.
-            _ = self.stream.query(query, self.now_ns);
+            _ = query(each);
         }
         let headers = if self.stream.config().allow_msg_counter { "NATS/1.0\r\nNats-Incr: +1\r\n\r\n" } else { "" };
         let mut publishes = Vec::new();

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use natsfleet_core::connections::{Admission, LeafnodeInfo, OriginSupport, RemoteServer, RouteAccounts};
+use natsfleet_core::engine::TraceDestination;
 use natsfleet_core::engine::{Engine, LocalServer, Settings};
 use natsfleet_core::monitoring::Event;
 use natsfleet_core::protocol::client::Limits;
@@ -188,7 +189,7 @@ impl Server {
         engine.register_account(SYSTEM, b"$SYS", true, Some(0));
         engine.register_account(UNRELATED, UNRELATED_NAME, false, Some(0));
         engine.subscribe_internal(SYSTEM, b"$SYS.REQ.>", None, 1);
-        engine.set_trace_destination(A, Some((b"traces".into(), 100)));
+        engine.set_trace_destination(A, Some(TraceDestination { subject: b"traces"[..].into(), sampling: 100 }));
         if options.has(Options::IMPORTS) {
             engine.install_account(A, mappings());
             engine.install_imports(vec![(A, Arc::new(imports(B))), (B, Arc::new(imports(A)))]);
@@ -331,11 +332,13 @@ impl Server {
         while let Some(event) = self.engine.events().pop() {
             let index_of = |cid| self.peers.iter().position(|peer| peer.cid == cid).expect("the client ID is in use");
             match event {
-                Event::Connect { cid, .. } => {
+                Event::ConnectReceived { cid, .. } => {
                     self.engine.readmit(cid, self.admission(index_of(cid), cid), self.now_ns);
                 }
-                Event::PeerInfo { cid, .. } | Event::PeerError { cid, .. } => self.engine.resume_peer(cid),
-                Event::Closed { cid, reason, .. } => self.peers[index_of(cid)].observed.closes.push(reason),
+                Event::PeerInfoReceived { cid, .. } | Event::PeerErrorReceived { cid, .. } => {
+                    self.engine.resume_peer(cid)
+                }
+                Event::ConnectionClosed { cid, reason, .. } => self.peers[index_of(cid)].observed.closes.push(reason),
                 _ => {}
             }
         }

@@ -204,17 +204,17 @@ impl Fuzzer {
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Connect { cid, .. } => {
+            Event::ConnectReceived { cid, .. } => {
                 self.engine.readmit(cid, admission(cid, cid != self.clients[NATS].cid), self.now_ns);
             }
-            Event::Mqtt { cid, event } => self.handle_session(cid, *event),
+            Event::MqttStep { cid, event } => self.handle_session(cid, *event),
             _ => {}
         }
     }
 
     fn handle_session(&mut self, cid: u64, event: MqttEvent) {
         match event {
-            MqttEvent::Requested { request, .. } => {
+            MqttEvent::SessionRequested { request, .. } => {
                 let mut start = SessionStart { id: 1, ..SessionStart::default() };
                 if request.expiry_s > 0 {
                     (start.record_subject, start.record) = ("$MQTT.sessions.r".into(), self.record.clone());
@@ -227,7 +227,7 @@ impl Fuzzer {
                     self.engine.publish_mqtt_will(will_cid, 0, 1, &request.will, self.now_ns);
                 }
             }
-            MqttEvent::Subscribe(requested) => {
+            MqttEvent::SubscribeReceived { subscriptions: requested } => {
                 for client in self.clients.iter_mut().filter(|client| client.cid == cid) {
                     client.has_identifiers |= requested.iter().any(|subscription| subscription.identifier != 0);
                 }
@@ -235,8 +235,8 @@ impl Fuzzer {
                 let grants: Vec<_> = requested.iter().map(grant).collect();
                 self.engine.apply_mqtt_change(cid, &grants, self.now_ns);
             }
-            MqttEvent::Unsubscribe(_) => self.engine.apply_mqtt_change(cid, &[], self.now_ns),
-            MqttEvent::Ended { .. } => self.sessions -= 1,
+            MqttEvent::UnsubscribeReceived { .. } => self.engine.apply_mqtt_change(cid, &[], self.now_ns),
+            MqttEvent::SessionEnded { .. } => self.sessions -= 1,
         }
     }
 

@@ -107,8 +107,8 @@ fn run_session(flags: u8, input: &[u8], chunk: usize) -> Session {
             take_output(&mut engine, slot, &partial, &mut session.output);
             while let Some(event) = engine.events().pop() {
                 match event {
-                    Event::Connect { .. } => drop(engine.readmit(1, admission.clone(), 1)),
-                    Event::Closed { reason, .. } => session.closed = Some(reason),
+                    Event::ConnectReceived { .. } => drop(engine.readmit(1, admission.clone(), 1)),
+                    Event::ConnectionClosed { reason, .. } => session.closed = Some(reason),
                     _ => {}
                 }
             }
@@ -308,12 +308,12 @@ impl FeedFuzzer {
         }
         while let Some(event) = self.engine.events().pop() {
             match event {
-                Event::Closed { cid, .. } => {
+                Event::ConnectionClosed { cid, .. } => {
                     for client in self.clients.iter_mut().flatten().filter(|client| client.cid == cid) {
                         client.closed = true;
                     }
                 }
-                Event::Connect { cid, json, .. } => {
+                Event::ConnectReceived { cid, json, .. } => {
                     let flags = json.iter().fold(0u8, |sum, &b| sum.wrapping_add(b));
                     let admission = self.admission(cid, flags);
                     self.engine.readmit(cid, admission, self.now_ns);

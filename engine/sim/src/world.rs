@@ -199,9 +199,10 @@ impl World {
         self.compare_stats()?;
         let totals = self.engine.totals();
         ensure((totals.conns, totals.subs, totals.backlog_bytes) == (0, 0, 0), || format!("leaked: {totals:?}"))?;
-        ensure(self.engine.account_views().iter().all(|view| view.conns == 0 && view.sublist.subs == 0), || {
-            format!("leaked: {:?}", self.engine.account_views())
-        })
+        ensure(
+            self.engine.account_views().iter().all(|view| view.connections == 0 && view.sublist.subscriptions == 0),
+            || format!("leaked: {:?}", self.engine.account_views()),
+        )
     }
 }
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use natsfleet_streams::api::Command;
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::store::{BlockStorage, FileName, StorageError};
 use natsfleet_streams::stream::{decode_messages, Effects, InboundKind, Stream, StreamConfig, StreamSetup};
@@ -102,8 +103,9 @@ fn deliver(stream: &mut Stream<Directory>, count: u64, policy: &str) {
     let now_ns = 1_000_000_000_000;
     stream.set_leader(true, now_ns, &mut effects);
     let config = format!(r#"{{"ack_policy":"{policy}","ack_wait":30000000000,"max_ack_pending":10000}}"#);
+    let config = serde_json::from_str(&config).expect("config");
     stream.submit_command(
-        &format!(r#"{{"create_consumer":{{"name":"c","config":{config}}}}}"#),
+        Command::CreateConsumer { name: "c".into(), config, created: String::new() },
         1,
         now_ns,
         &mut effects,
@@ -166,8 +168,8 @@ fn large(messages: u64, subjects: u64) {
     let mut stream = open("large", "{\"name\":\"S\"}", false);
     println!("reopen {:.2} s", start.elapsed().as_secs_f64());
     let start = Instant::now();
-    let info = stream.query(r#"{"info":{}}"#, 0).expect("info");
-    println!("info {:.4} s: {}", start.elapsed().as_secs_f64(), info.split("\"state\":").nth(1).unwrap_or_default());
+    let state = stream.state();
+    println!("info {:.4} s: {state:?}", start.elapsed().as_secs_f64());
 }
 
 fn main() {

@@ -14,17 +14,16 @@
 //! | `publish` | validation, deduplication, batches and PubAcks |
 //! | `retention`, `query` | limits, expiry and retention policies; direct get, message get and stream info |
 //! | `consumer`, `raft`, `schedule` | delivery and acks; replication; message schedules |
-//! | `api`, `entry`, `store`, `wal` | configuration and output; Raft entry payloads; message blocks; the WAL |
-//! | `encoding`, `error_codes`, `formats` | binary fields, headers and times; API errors; file versions |
+//! | `api`, `entry`, `store`, `wal` | configuration, commands and output; Raft entry payloads; message blocks; the WAL |
+//! | `encoding`, `formats` | binary fields, headers and times; file versions |
 #![forbid(unsafe_code)]
 
-mod api;
+pub mod api;
 pub mod backup;
 pub mod consumer;
 mod dead_letters;
 mod encoding;
 pub mod entry;
-pub mod error_codes;
 pub mod formats;
 mod publish;
 mod query;

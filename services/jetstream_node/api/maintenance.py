@@ -17,7 +17,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
 
 TRANSFERS_AT_ONCE: Final = 64

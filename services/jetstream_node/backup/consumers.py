@@ -1,8 +1,7 @@
-"""Consumers in a backup, and the commands that restore them."""
+"""Consumers in a backup, and the steps that restore them."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Final, TypeAlias
 
@@ -11,14 +10,18 @@ from msgspec.structs import replace
 
 from services.jetstream_node.backup.adaptation import adapt_consumers
 from services.jetstream_node.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry, read_varints
-from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import invalid_json
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage import commands
-from services.jetstream_node.storage.queries import ConsumerBackup
+from services.shared.engine import commands
+from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
+from services.shared.engine.queries import ConsumerBackup, StreamState
+from services.shared.wire.go_json.decoding import from_json
+from services.shared.wire.go_json.encoding import encode_struct
+from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.json_text import encode_json
 
 Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _STATE_FILE_HEADER: Final = bytes((22, 2))
@@ -86,25 +89,48 @@ def decode_state_file(data: bytes) -> ConsumerState:
     return ConsumerState(delivered, floor, pending, redelivered)
 
 
-def encode_archive_head(state: JsonObject, consumers: list[ConsumerBackup]) -> bytes:
+class CreateStep(msgspec.Struct, frozen=True, tag="create_consumer"):
+    """Creates or updates a consumer during a restore. Nodes send the steps to each other in this form."""
+
+    name: str
+    config: ConsumerConfig
+    created: str
+
+    def to_command(self) -> commands.Command[object]:
+        return commands.CreateConsumer(self.name, ConsumerConfigJson(encode_struct(self.config)), self.created)
+
+
+class PositionStep(msgspec.Struct, frozen=True, tag="set_state"):
+    """Sets a consumer's position. `state` is a `ConsumerState`."""
+
+    name: str
+    state: JsonObject
+
+    def to_command(self) -> commands.Command[object]:
+        return commands.SetState(self.name, ConsumerStateJson(encode_json(self.state)))
+
+
+RestoreStep: TypeAlias = CreateStep | PositionStep
+
+
+def encode_archive_head(state: StreamState, consumers: list[ConsumerBackup]) -> bytes:
     """Encode the entries that precede the messages."""
     heads = []
     for consumer in consumers:
-        if not consumer.config.direct:
-            saved = json.dumps({"config": render_config(consumer.config), "state": consumer.state})
-            heads.append(encode_entry(f"{CONSUMERS}{consumer.name}", saved.encode()))
-    return MAGIC + encode_entry(STATE, json.dumps({**state, "consumer_count": len(heads)}).encode()) + b"".join(heads)
+        if not (config := decode_consumer_config(consumer.config)).direct:
+            saved = encode_json({"config": encode_config(config), "state": msgspec.Raw(consumer.state)})
+            heads.append(encode_entry(f"{CONSUMERS}{consumer.name}", saved))
+    return MAGIC + encode_entry(STATE, encode_json(replace(state, consumer_count=len(heads)))) + b"".join(heads)
 
 
-def build_set_state_command(name: str, state: ConsumerState) -> commands.SetState:
-    """Build the command that sets a consumer's position."""
-    return commands.SetState(name, msgspec.to_builtins(state.resolve(), str_keys=True))
+def build_position_step(name: str, state: ConsumerState) -> PositionStep:
+    return PositionStep(name, msgspec.to_builtins(state.resolve(), str_keys=True))
 
 
-def build_restore_commands(
+def build_restore_steps(
     consumers: Mapping[str, SavedConsumer], stream: StreamConfig, *, now: str
-) -> Iterator[commands.RestoreCommand]:
-    """Yield the commands that restore consumers.
+) -> Iterator[RestoreStep]:
+    """Yield the steps that restore consumers.
 
     All consumers are first created at the start of the stream, so that an interest stream retains every message.
     """
@@ -115,7 +141,7 @@ def build_restore_commands(
     configs = adapt_consumers({name: config for name, config in configs.items() if not config.direct}, stream)
     for name, config in configs.items():
         from_start = replace(config, deliver_policy="all", opt_start_time="", inactive_threshold=0)
-        yield commands.CreateConsumer(name, from_start, now)
+        yield CreateStep(name, from_start, now)
     for name, config in configs.items():
-        yield build_set_state_command(name, consumers[name].state)
-        yield commands.CreateConsumer(name, config, now)
+        yield build_position_step(name, consumers[name].state)
+        yield CreateStep(name, config, now)

@@ -7,12 +7,14 @@ from typing import Final
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
-from services.jetstream_node.storage import commands
-from services.jetstream_node.storage.commands import LoadResult, SourcePosition
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import format_label
-from services.shared.engine.archives import SequenceRange, Summary, summarize
+from services.shared.engine import commands
+from services.shared.engine.archives import Summary
+from services.shared.engine.commands import LoadResult, SequenceRange, SourcePosition
+from services.shared.engine.native import summarize_entries
+from services.shared.engine.operations import Restore
 from services.shared.wire.jetstream_errors import ErrorCode
 
 HEADROOM_BYTES: Final = 8 << 20
@@ -32,7 +34,7 @@ async def load_batch(
     store: StreamStore, stream: Stream, entries: bytes, remove: Sequence[SequenceRange] = ()
 ) -> LoadResult:
     """Store a batch on the stream's leader and wait for the commit. Idempotent. Raise ApiError on failure."""
-    summary = summarize(entries)
+    summary = summarize_entries(entries)
     if summary.end < len(entries):
         raise ApiError(ErrorCode.BAD_REQUEST, "the batch has an incomplete message")
     if summary.messages > MESSAGES_MAX:
@@ -40,9 +42,9 @@ async def load_batch(
     if summary.invalid_seq:
         raise ApiError(ErrorCode.BAD_REQUEST, f"message {summary.invalid_seq} has an invalid subject or sequence")
     if entries:
-        await store.restore(stream.group, entries)
+        await store.operate(Restore(stream.group, entries))
     sources = list(find_source_positions(stream.config, summary))
-    loaded = await store.execute(stream.group, commands.EndBatch(list(remove), sources))
+    loaded = await store.execute(stream.group, commands.EndBatch(remove, sources))
     if loaded.last_seq < summary.last_seq:
         raise ApiError(ErrorCode.UNAVAILABLE, "the stream's leader changed before the batch was committed")
     return loaded

@@ -15,9 +15,9 @@ import msgspec
 
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
 from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, decode_state_file
-from services.jetstream_node.schema.fields import JsonObject
-from services.shared.engine.archives import FileStoreReader, Summary, summarize
-from services.shared.engine.layers import S2Error, S2Session
+from services.shared.engine.archives import Summary
+from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ def split_batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:
     for chunk in data:
         for offset in range(0, len(chunk), BATCH_BYTES):
             buffer += chunk[offset : offset + BATCH_BYTES]
-            summary = summarize(buffer, after=after)
+            summary = summarize_entries(buffer, after=after)
             if summary.messages:
                 yield Batch(buffer[summary.start : summary.end], summary)
             buffer, after = buffer[summary.end :], summary.last_seq

@@ -15,18 +15,19 @@ from services.jetstream_node.backup.consumers import SavedConsumer, encode_archi
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.advisories import ClientInfo, backup_event
 from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.subjects import Subscription
 from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
 from services.jetstream_node.transport.tags import BACKUP_TAG
+from services.shared.engine import queries
 from services.shared.engine.events import Delivery
-from services.shared.engine.layers import S2Session
+from services.shared.engine.messages import Subscription
+from services.shared.engine.native import S2Session
+from services.shared.engine.operations import Archive
+from services.shared.engine.queries import StreamState
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -91,7 +92,7 @@ class BackupTransfers:
         self,
         account: Account,
         stream: Stream,
-        state: JsonObject,
+        state: StreamState,
         *,
         client: ClientInfo,
         deliver: str,
@@ -126,7 +127,7 @@ class BackupTransfers:
         self,
         account: int,
         stream: Stream,
-        state: JsonObject,
+        state: StreamState,
         deliver: bytes,
         chunk_bytes: int,
         window_bytes: int,
@@ -134,7 +135,7 @@ class BackupTransfers:
     ) -> str:
         """Send the archive with flow control. Return an error description, or an empty string on success."""
         token, unacked, chunk_index = generate_token(NUID_CHARS), 0, 0
-        subscriptions = [(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", "", BACKUP_TAG)]
+        subscriptions = [Subscription(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", BACKUP_TAG)]
         sender, acks = trio.open_memory_channel[Delivery](float("inf"))
         self._active[token] = sender
         self._store.subscribe(subscriptions)
@@ -169,15 +170,16 @@ class BackupTransfers:
     def _send_eof(self, account: int, deliver: bytes, status: bytes) -> None:
         self._publisher.publish(account, deliver, headers=status)
 
-    async def _generate_archive(self, stream: Stream, state: JsonObject, *, consumers: bool) -> AsyncIterator[bytes]:
+    async def _generate_archive(self, stream: Stream, state: StreamState, *, consumers: bool) -> AsyncIterator[bytes]:
         """Yield the compressed archive incrementally."""
         compressor = S2Session("s2_fast")
-        views = (await self._store.query(stream.group, queries.ConsumerStates())).consumers if consumers else []
+        views = await self._store.query(stream.group, queries.ConsumerStates()) if consumers else []
         yield compressor.compress(encode_archive_head(state, views))
-        next_seq, last = state["first_seq"], state["last_seq"]
-        while next_seq and state["messages"]:
-            next_seq, data = await self._store.archive(stream.group, next_seq, last, max_bytes=CHUNK_BYTES)
-            yield compressor.compress(data)
+        next_seq = state.first_seq
+        while next_seq and state.messages:
+            chunk = await self._store.operate(Archive(stream.group, next_seq, state.last_seq, CHUNK_BYTES))
+            next_seq = chunk.next_seq
+            yield compressor.compress(chunk.data)
         yield compressor.compress(END)
 
     # Restore.
@@ -191,7 +193,7 @@ class BackupTransfers:
         """
         token = generate_token(NUID_CHARS)
         subject = f"{_RESTORE_PREFIX}.{name}.{token}"
-        subscriptions = [(account.number, subject, "", BACKUP_TAG)]
+        subscriptions = [Subscription(account.number, subject, BACKUP_TAG)]
         sender, chunks = trio.open_memory_channel[Delivery](float("inf"))
         self._active[token] = sender
         # Subscribe before the client learns the subject.
@@ -215,7 +217,7 @@ class BackupTransfers:
         on_received: Callable[[IO[bytes]], Awaitable[bytes]],
     ) -> int:
         """Spool chunks until the upload ends or times out. Return the number of bytes received."""
-        account = subscriptions[0][0]
+        account = subscriptions[0].account
         try:
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES, dir=self._spool_directory) as spool:
                 while True:

@@ -13,7 +13,9 @@ from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.tags import LOAD_ACCOUNT_TAG
 from services.shared.engine.events import Delivery
-from services.shared.engine.streams import META, StreamWorker
+from services.shared.engine.messages import Subscription
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import META
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.internal_subjects import loaded_marker, loaded_response
 
@@ -78,7 +80,7 @@ class AccountLoading:
         # Without a leader every node answers, so that no login waits for an election.
         if self._leaders.leader_of(META) in (0, self._leaders.local_id) and self._publisher.system is not None:
             if account.number not in self._marked_until:
-                self._worker.subscribe([(account.number, self._marker, "", LOAD_ACCOUNT_TAG)])
+                self._worker.subscribe([Subscription(account.number, self._marker, LOAD_ACCOUNT_TAG)])
             self._marked_until[account.number] = trio.current_time() + MARKER_LIFETIME_S
             self._publisher.publish(self._publisher.system, reply, self._response)
 
@@ -88,7 +90,7 @@ class AccountLoading:
             await trio.sleep(MARKER_LIFETIME_S)
             for number in [number for number, until in self._marked_until.items() if until <= trio.current_time()]:
                 del self._marked_until[number]
-                self._worker.unsubscribe([(number, self._marker, LOAD_ACCOUNT_TAG)])
+                self._worker.unsubscribe([Subscription(number, self._marker, LOAD_ACCOUNT_TAG)])
 
     def list_unloaded(self) -> list[StreamAssignment]:
         """Return the streams whose account the resolver has yet to supply."""

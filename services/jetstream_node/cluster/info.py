@@ -10,11 +10,11 @@ from msgspec import Struct
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
-from services.jetstream_node.storage.queries import FollowerProgress, RaftStatus
 from services.jetstream_node.streams.subjects import short_hash
+from services.shared.engine.operations import FollowerStatus, RaftStatus
+from services.shared.system.jetstream_status import MetaClusterInfo, MetaSnapshot, PeerInfo
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
 _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
@@ -33,75 +33,72 @@ class ClusterContext(Struct, frozen=True, kw_only=True):
         return next(filter(None, map(self.cluster_of, peers)), self.cluster)
 
 
-def build_cluster_info(context: ClusterContext, status: RaftStatus, *, group_name: str, since_ns: int) -> JsonObject:
+def build_cluster_info(context: ClusterContext, status: RaftStatus, *, group_name: str, since_ns: int) -> ClusterInfo:
     """Describe a replicated stream or consumer.
 
     `status` is the leader's Raft status, `since_ns` the time of its election.
     """
-    info: JsonObject = {"name": context.locate([status.leader]), "raft_group": group_name}
-    if status.leader:
-        info["leader"] = context.name_of(status.leader)
-        info["leader_since"] = rfc3339(since_ns)
-    info |= {"system_account": True, "traffic_account": context.system_account}
-    return info | {"replicas": list_replicas(context, status)}
+    return ClusterInfo(
+        name=context.locate([status.leader]),
+        raft_group=group_name,
+        leader=context.name_of(status.leader) if status.leader else "",
+        leader_since=rfc3339(since_ns) if status.leader else "",
+        system_account=True,
+        traffic_account=context.system_account,
+        replicas=list_replicas(context, status),
+    )
 
 
-def build_single_replica_info(context: ClusterContext, leader: int) -> JsonObject:
+def build_single_replica_info(context: ClusterContext, leader: int) -> ClusterInfo:
     """Describe a stream or consumer that has one replica."""
-    return {"name": context.locate([leader]), "leader": context.name_of(leader)}
+    return ClusterInfo(name=context.locate([leader]), leader=context.name_of(leader))
 
 
-def build_offline_info(context: ClusterContext, peers: Sequence[int]) -> JsonObject:
+def build_offline_info(context: ClusterContext, peers: Sequence[int]) -> ClusterInfo:
     """Describe a stream whose peers are all offline."""
-    names = sorted(context.name_of(node_id) for node_id in peers)
-    offline = {"current": False, "offline": True, "active": 0}
-    return {
-        "name": context.locate(peers),
-        "replicas": [{"name": name, **offline, "peer": peer_id(name)} for name in names],
-    }
+    return ClusterInfo(name=context.locate(peers), replicas=_list_offline(context, peers))
 
 
-def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> JsonObject:
-    """Return the `desired` field with the target and origin of a move, or an empty dict if the stream is not moving."""
+def _list_offline(context: ClusterContext, nodes: Collection[int]) -> list[PeerInfo]:
+    names = sorted(map(context.name_of, nodes))
+    return [PeerInfo(name=name, current=False, offline=True, active=0, peer=peer_id(name)) for name in names]
+
+
+def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> MoveInfo | None:
+    """Describe the target and origin of a move, or return None if the stream is not moving."""
     if assignment.origin is None:
-        return {}
-    names = sorted(context.name_of(node_id) for node_id in assignment.peers)
+        return None
     before = assignment.origin.config
-    placement = {"placement": to_json(before.placement)} if before.placement != Placement() else {}
-    return {
-        "desired": {
-            "created": assignment.origin.started or ZERO_TIME,
-            "name": context.locate(assignment.peers),
-            "replicas": [{"name": name, "peer": peer_id(name)} for name in names],
-            "origin": {"replicas": before.num_replicas, **placement},
-            "status": {"description": "changing the members of the group", "type": "membership"},
-        }
-    }
+    return MoveInfo(
+        created=assignment.origin.started or ZERO_TIME,
+        name=context.locate(assignment.peers),
+        replicas=[MovePeer(name, peer_id(name)) for name in sorted(map(context.name_of, assignment.peers))],
+        origin=MoveOrigin(before.num_replicas, None if before.placement == Placement() else before.placement),
+        status=MoveStatus("changing the members of the group", "membership"),
+    )
 
 
-def build_meta_info(context: ClusterContext, status: RaftStatus, *, nodes: Collection[int]) -> JsonObject:
+def build_meta_info(context: ClusterContext, status: RaftStatus, *, nodes: Collection[int]) -> MetaClusterInfo:
     """Describe the meta group. Nodes excluded by a rescue are listed until the operator removes them."""
-    size = len(nodes)
     absent = set(nodes) - {status.leader, *status.voters, *(other.node for other in status.followers)}
-    leader = {"leader": context.name_of(status.leader), "peer": peer_id(context.name_of(status.leader))}
-    return {
-        "name": context.cluster,
-        **(leader if status.leader else {}),
-        "replicas": list_replicas(context, status) + build_offline_info(context, list(absent))["replicas"],
-        "cluster_size": size,
-        "quorum_needed": size // 2 + 1,
-        "pending": 0,
-        "pending_requests": 0,
-        "pending_infos": 0,
-        "snapshot": {
-            "pending_entries": max(status.commit - status.applied, 0),
-            "pending_size": 0,
-            "last_time": ZERO_TIME,
-        },
-    }
+    leader = context.name_of(status.leader) if status.leader else ""
+    return MetaClusterInfo(
+        name=context.cluster,
+        leader=leader,
+        peer=leader and peer_id(leader),
+        replicas=list_replicas(context, status) + _list_offline(context, absent),
+        cluster_size=len(nodes),
+        quorum_needed=len(nodes) // 2 + 1,
+        pending=0,
+        pending_requests=0,
+        pending_infos=0,
+        snapshot=MetaSnapshot(
+            pending_entries=max(status.commit - status.applied, 0), pending_size=0, last_time=ZERO_TIME
+        ),
+    )
 
 
-def list_replicas(context: ClusterContext, status: RaftStatus) -> list[JsonObject]:
+def list_replicas(context: ClusterContext, status: RaftStatus) -> list[PeerInfo]:
     """Describe all peers except the leader, sorted by name."""
     followers = {other.node: other for other in status.followers}
     node_ids = {*status.voters, *followers} - {status.leader}
@@ -109,20 +106,22 @@ def list_replicas(context: ClusterContext, status: RaftStatus) -> list[JsonObjec
         _build_replica_info(context.name_of(node_id), followers.get(node_id), is_voter=node_id in status.voters)
         for node_id in node_ids
     ]
-    return sorted(infos, key=lambda info: str(info["name"]))
+    return sorted(infos, key=lambda info: info.name)
 
 
-def _build_replica_info(name: str, progress: FollowerProgress | None, *, is_voter: bool) -> JsonObject:
+def _build_replica_info(name: str, progress: FollowerStatus | None, *, is_voter: bool) -> PeerInfo:
     """Describe one peer. Only the leader knows its `progress`. A non-voter is reported as pending."""
     if progress is None:
-        return {"name": name, "current": False, "active": 0, "peer": peer_id(name)}
-    info: JsonObject = {"name": name, "current": progress.current}
-    if not progress.alive:
-        info["offline"] = True
-    info["active"] = progress.inactive_ns
-    if progress.lag and not progress.current:
-        info["lag"] = progress.lag
-    return info | {"peer": peer_id(name)} | ({} if is_voter else {"pending": True})
+        return PeerInfo(name=name, current=False, active=0, peer=peer_id(name))
+    return PeerInfo(
+        name=name,
+        current=progress.current,
+        offline=not progress.alive,
+        active=progress.inactive_ns,
+        lag=0 if progress.current else progress.lag,
+        peer=peer_id(name),
+        pending=not is_voter,
+    )
 
 
 def format_group_name(kind: str, config: StreamConfig, group: int, *, replicas: int, consumer: str = "") -> str:

@@ -9,12 +9,17 @@ from typing import Final
 from msgspec import Struct
 
 from services.jetstream_node.meta.signals import GroupSignals
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 
 HANDOFF_WINDOW_NS: Final = 4_000_000_000
 """How long a former leader sends handoff notices to its successor."""
 TRANSFER_TIMEOUT_S: Final = 0.5
 """Maximum time for which a leader holds back new requests during a leadership transfer."""
+
+
+def epoch(term: int) -> int:
+    """Return the number of recoveries from a lost quorum that started before a Raft term."""
+    return term >> 32
 
 
 class Transferee(Struct, frozen=True):

@@ -17,8 +17,8 @@ from services.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Joi
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
-from services.shared.engine.operations import LeaveMeta, Rescue, SetMetaId
-from services.shared.engine.streams import META, StreamWorker
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
 from services.shared.telemetry.log import Logger
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
@@ -82,7 +82,7 @@ class MetaGroup:
     async def run(self, listener: MetaGroupListener, standalone: bool) -> None:
         """Announce, bootstrap and admit peers until cancelled. A `standalone` node forms a group by itself."""
         if (standalone or self._file.is_alone) and not self._is_member:
-            self._worker.create_meta()
+            self._worker.operate(CreateMeta())
             self._is_member = True
         if standalone:
             self._worker.operate(Rescue(META, 1, RESCUE_NS))
@@ -306,10 +306,10 @@ class MetaGroup:
                 if self._save(vote):
                     self._nodes.announce()
             case Join(nodes=nodes):
-                self._worker.join_meta(nodes)
+                self._worker.operate(JoinMeta(nodes))
             case Bootstrap() if not self._nodes.waiting_for:
                 self._log.info("Bootstrapping the JetStream meta group")
-                self._worker.create_meta()
+                self._worker.operate(CreateMeta())
                 self._is_member = True
 
     # Admission of nodes by the meta leader.
@@ -337,7 +337,7 @@ class MetaGroup:
             return  # no longer the leader
         if machine.membership_index > self._proposed_index:
             self._proposed_index = machine.membership_index
-            self._worker.change_members(META, machine.membership_index, sorted(machine.nodes))
+            self._worker.operate(ChangeMembers(META, machine.membership_index, sorted(machine.nodes)))
 
     async def _accept_guests(self, guest: Announcement) -> bool:
         """Return whether the stored format allows nodes of other clusters. A group without data upgrades it."""

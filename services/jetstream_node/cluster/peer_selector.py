@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.entries import Voter
 from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.meta.placement import Candidate, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
-from services.shared.engine.streams import PeerId
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -123,7 +123,7 @@ class PeerSelector:
             is_at_ha_limit=not is_counted and any(0 < limit <= load.ha_assets for limit in limits),
         )
 
-    def raft_peer(self, node_id: int) -> PeerId:
+    def raft_peer(self, node_id: int) -> Voter:
         """Return a node's ID and storage epoch, from its announcement if it is online, otherwise from the meta state."""
         online = next(
             (announcement.peer for announcement in self._nodes.online_nodes() if announcement.node_id == node_id), None

@@ -77,7 +77,7 @@ class UsageExchange:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._repeat)
             while True:
-                changes = {int(group): size for group, size in (await self._store.operate(AwaitUsage())).items()}
+                changes = await self._store.operate(AwaitUsage())
                 sizes = {group: size for group, size in changes.items() if size is not None}
                 for group in changes.keys() - sizes.keys():
                     # The stream may be moving away, and its new leader has not reported yet.
@@ -151,22 +151,21 @@ class UsageExchange:
             return
         if change.after is None:
             self._reported.pop(assignment.group, None)
-            self._store.operate_nowait(SetRemoteUsage([(assignment.group, None)]))
+            self._store.operate_nowait(SetRemoteUsage({assignment.group: None}))
         elif assignment.group in self._reported:
             self._apply([assignment.group])
 
     def _apply(self, groups: Iterable[int]) -> None:
-        streams: list[tuple[int, StreamUsage | None]] = []
+        streams: dict[int, StreamUsage | None] = {}
         for group in groups:
             if (registered := self._registry.by_group.get(group)) is not None:
                 registered[1].reported_bytes = self._reported[group]
             if (assignment := self._machine.by_group.get(group)) is not None:
-                usage = StreamUsage(
+                streams[group] = StreamUsage(
                     account=self._account_id_of(assignment.account),
                     replicas=assignment.config.num_replicas,
                     storage=assignment.config.storage,
                     bytes=self._reported[group],
                 )
-                streams.append((group, usage))
         if streams:
             self._store.operate_nowait(SetRemoteUsage(streams))

@@ -7,8 +7,8 @@ from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct, field
 
-from services.jetstream_node.schema.encoding import to_json
-from services.shared.engine.streams import PeerId
+from services.jetstream_node.meta.entries import Voter
+from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -74,7 +74,7 @@ class Announcement(Struct, frozen=True, kw_only=True):
         return self.home != self.cluster
 
     @property
-    def peer(self) -> PeerId:
+    def peer(self) -> Voter:
         """The node's identity in new Raft groups: (node ID, storage epoch)."""
         return self.node_id, self.storage_epoch
 

@@ -9,13 +9,15 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, field
 
-from services.jetstream_node.schema.decoding import variant_from_json
-from services.jetstream_node.schema.fields import Inline
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.shared.engine.streams import PeerId
+from services.shared.wire.go_json.decoding import variant_from_json
+from services.shared.wire.go_json.fields import Inline
 
 LEGACY_NODE_ID: Final = 1
 """The ID of a node whose store predates node IDs."""
+
+Voter: TypeAlias = tuple[int, int]
+"""A node ID and its storage epoch, as the meta log stores them. The epoch changes when the node loses its WAL."""
 
 
 class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -38,7 +40,7 @@ class CreateStream(Struct, frozen=True, tag="create", forbid_unknown_fields=True
     config: StreamConfig
     created: str
     peers: tuple[int, ...] = (LEGACY_NODE_ID,)
-    initial_voters: tuple[PeerId, ...] = field(default=(), name="birth")
+    initial_voters: tuple[Voter, ...] = field(default=(), name="birth")
     restorer: int = field(default=0, name="filling")
 
 

@@ -13,12 +13,11 @@ from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord
+from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord, Voter
 from services.jetstream_node.meta.node_loads import NodeLoads
-from services.jetstream_node.schema.decoding import from_json
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.shared.engine.streams import PeerId
+from services.shared.wire.go_json.decoding import from_json
+from services.shared.wire.go_json.encoding import to_json
 
 FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3)
@@ -47,7 +46,7 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     config: StreamConfig
     created: str
     peers: tuple[int, ...] = (LEGACY_NODE_ID,)
-    initial_voters: tuple[PeerId, ...] = field(default=(), name="birth")
+    initial_voters: tuple[Voter, ...] = field(default=(), name="birth")
     move_index: int = field(default=0, name="order")
     previous_hosts: tuple[int, ...] = field(default=(), name="former")
     origin: MoveOrigin | None = None

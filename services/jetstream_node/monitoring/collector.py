@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -13,17 +13,18 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring import jsz, raftz
 from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage import queries
+from services.jetstream_node.schema.info import ConsumerInfo
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.storage.summaries import fetch_local_usage
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.shared.engine.operations import Counters
-from services.shared.engine.streams import META
+from services.shared.engine import queries
+from services.shared.engine.operations import META, Counters, GroupStatus, LocalUsage
+from services.shared.system.jetstream_status import JszOptions, MetaClusterInfo
 
 
 class StatsCollector:
-    """Queries the stream worker. `name` is this node's server name."""
+    """Queries the stream worker."""
 
     def __init__(
         self,
@@ -32,14 +33,12 @@ class StatsCollector:
         info_builder: InfoBuilder,
         leaders: LeaderTracker,
         machine: MetaStateMachine,
-        name: str,
     ) -> None:
         self._accounts = accounts
         self._store = store
         self._info_builder = info_builder
         self._leaders = leaders
         self._machine = machine
-        self._name = name
         self._reservations = jsz.ReplicaTotals()
         self._reservations_index = 0
         self._reservations_accounts: list[Account] = []
@@ -63,14 +62,14 @@ class StatsCollector:
         groups = []
         for group, (account_name, name) in names.items():
             with suppress(ApiError):  # deleted concurrently, or not open yet
-                view = await self._store.raft_status(group)
+                view = await self._store.operate(GroupStatus(group))
                 since_ns = self._leaders.since_ns(group)
                 groups.append(raftz.Group(account=account_name, name=name, status=view, since_ns=since_ns))
         return groups
 
     async def totals(self) -> jsz.ReplicaTotals:
         """Return the totals of the enabled accounts. Streams are visited only after a change of the assignments."""
-        usage = await fetch_local_usage(self._store)
+        usage = await self._store.operate(LocalUsage())
         enabled = [account for account in self._accounts.values() if account.limits is not None]
         if (self._reservations_index, self._reservations_accounts) != (self._machine.applied, enabled):
             self._reservations_index, self._reservations_accounts = self._machine.applied, enabled
@@ -82,52 +81,62 @@ class StatsCollector:
             self._reservations, memory=sum(each.memory for each in used), storage=sum(each.file for each in used)
         )
 
-    async def stats(self, *, details: bool = False, consumers: bool = False) -> jsz.StreamStats:
-        """Collect the state of the local streams. With `details`, include cluster and source info."""
-        streams, consumer_views, clusters, sources = {}, {}, {}, {}
-        standalone_info = {"leader": self._name}
-        if not details and not consumers:
-            streams = {
-                int(group): queries.StreamView(info["state"])
-                for group, info in (await self._store.operate(Counters())).items()
-            }
-        for account in self._accounts.values() if details or consumers else ():
-            for stream in list(account.streams.values()):
-                if self._leaders.local_id not in stream.assignment.hosts:
-                    continue
-                try:
-                    streams[stream.group] = await self._store.query(stream.group, queries.Info())
-                    clusters[stream.group] = (await self._info_builder.cluster_info(stream)).get(
-                        "cluster", standalone_info
-                    )
-                    sources[stream.group] = await self._info_builder.source_info(stream)
-                    if consumers:
-                        consumer_views[stream.group] = await self._consumers(stream)
-                except ApiError:
-                    continue  # deleted concurrently
-        return jsz.StreamStats(
-            streams=streams,
-            consumers=consumer_views,
-            clusters=clusters,
-            sources=sources,
-            meta=await self.meta(),
-            led={group for group in streams if self._leaders.is_leader(group)},
+    async def stats(self, options: JszOptions, *, now: str) -> jsz.StreamStats:
+        """Collect the state of the local streams, with details if `options` asks for streams."""
+        counts, details = await self._store.operate(Counters()), {}
+        led = set(filter(self._leaders.is_leader, counts))
+        described = led if options.stream_leader_only else counts
+        for account in list(self._accounts.values()) if options.streams else ():
+            for stream in list(account.streams.values()) if options.account in ("", account.name) else ():
+                if stream.group in described:
+                    with suppress(ApiError):  # deleted concurrently
+                        details[stream.group] = await self._describe(stream, options, now=now)
+        return jsz.StreamStats(counts=counts, details=details, led=led, meta=await self.meta())
+
+    async def _describe(self, stream: Stream, options: JszOptions, *, now: str) -> jsz.StreamDetail:
+        builder = self._info_builder
+        view = await self._store.query(stream.group, queries.InfoRequest())
+        cluster, origins = (
+            await builder.cluster_info(stream) or builder.standalone_cluster,
+            await builder.origins(stream),
+        )
+        listed, direct = list[ConsumerInfo](), list[ConsumerInfo]()
+        for consumer, consumer_view in await self._query_consumers(stream) if options.consumer else ():
+            info = await builder.consumer_info(stream, consumer, consumer_view, now=now)
+            (direct if consumer.config.direct else listed).append(
+                info if options.config else replace(info, config=None)
+            )
+        group = cluster.raft_group if options.raft else ""
+        return jsz.StreamDetail(
+            name=stream.name,
+            created=stream.created,
+            cluster=cluster,
+            config=stream.encoded_config if options.config else None,
+            state=view.state,
+            dead_letters=view.dead_letters,
+            consumer_detail=listed,
+            direct_consumer_detail=direct if options.direct_consumer else [],
+            mirror=origins.mirror,
+            sources=origins.sources,
+            stream_raft_group=group,
+            consumer_raft_groups=[
+                jsz.ConsumerGroup(info.name, info.cluster.raft_group) for info in listed if group and info.cluster
+            ],
         )
 
-    async def _consumers(self, stream: Stream) -> list[queries.ConsumerView]:
-        """Return the state and cluster info of a stream's consumers."""
-        views = []
-        for view in (await self._store.query(stream.group, queries.Consumers())).consumers:
-            consumer = Consumer(view.name, view.config, view.created)
-            views.append(replace(view, **await self._info_builder.cluster_info(stream, consumer)))
-        return views
+    async def _query_consumers(self, stream: Stream) -> list[tuple[Consumer, queries.ConsumerView]]:
+        """Return a stream's consumers in the order of their names. Only its leader has them in the registry."""
+        views = {view.name: view for view in await self._store.query(stream.group, queries.Consumers())}
+        definitions = await self._store.query(stream.group, queries.ConsumerDefinitions(after="", limit=sys.maxsize))
+        return [
+            (Consumer(each.name, decode_consumer_config(each.config), each.created), views[each.name])
+            for each in definitions
+            if each.name in views
+        ]
 
-    async def meta(self) -> Mapping[str, Any]:
-        """Return the meta group info. Empty on a standalone node."""
-        context = self._info_builder.context
-        if context is None:
-            return {}
-        try:
-            return build_meta_info(context, await self._store.raft_status(META), nodes=self._machine.nodes)
-        except ApiError:
-            return {}  # not a member yet
+    async def meta(self) -> MetaClusterInfo | None:
+        """Describe the meta group, or return None if this node is standalone or not a member yet."""
+        if (context := self._info_builder.context) is not None:
+            with suppress(ApiError):
+                return build_meta_info(context, await self._store.operate(GroupStatus(META)), nodes=self._machine.nodes)
+        return None

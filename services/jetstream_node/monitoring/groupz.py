@@ -13,11 +13,9 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage import queries
-from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.shared.engine.operations import EncryptionStatus, Status
-from services.shared.engine.streams import META
+from services.shared.engine import queries
+from services.shared.engine.operations import META, EncryptionStatus, RaftStatus, Status
 from services.shared.process.node_usage import own_usage
 from services.shared.system.reports import (
     ConsumerStatus,
@@ -40,12 +38,6 @@ class GroupzOptions(msgspec.Struct, frozen=True):
     stream: str = ""
 
 
-class _Status(msgspec.Struct, frozen=True):
-    groups: dict[int, RaftStatus]
-    disk: Disk
-    reads: ReadCounters
-
-
 class GroupReporter:
     """Builds the `GROUPZ` report of this node."""
 
@@ -62,7 +54,9 @@ class GroupReporter:
         self._nodes = nodes
         self._leaders = leaders
         self._health = health
-        self._status = _Status({}, Disk(), ReadCounters())
+        self._groups: dict[int, RaftStatus] = {}
+        self._disk = Disk()
+        self._reads = ReadCounters()
         self._encryption = Encryption()
 
     async def report(self, options: GroupzOptions) -> JetStreamReport:
@@ -73,12 +67,11 @@ class GroupReporter:
             consumers = await self._health.unless_blocked(partial(self._query_worker, options))
         except WorkerBlockedError as error:
             # The counters stay as they were last seen. The Raft state is unknown.
-            self._status = replace(self._status, groups={})
+            self._groups = {}
             health = replace(health, meta=str(error), streams=dict.fromkeys(self._machine.by_group, str(error)))
-        status = self._status
         local_id, name_of = self._leaders.local_id, self._nodes.name_of
         members = sorted(map(name_of, {*self._machine.nodes, local_id}))
-        replica = self._replica(status.groups.get(META), health.meta)
+        replica = self._replica(self._groups.get(META), health.meta)
         groups = [Group(configured_replicas=len(members), peers=members, replica=replica)]
         for assignment in self._machine.by_group.values():
             problem = health.streams.get(assignment.group, "")
@@ -89,7 +82,7 @@ class GroupReporter:
                 configured_replicas=assignment.config.num_replicas,
                 peers=sorted(map(name_of, assignment.hosts)),
                 is_moving=bool(assignment.move_index),
-                replica=self._replica(status.groups.get(assignment.group), problem)
+                replica=self._replica(self._groups.get(assignment.group), problem)
                 if local_id in assignment.hosts
                 else None,
             )
@@ -102,8 +95,8 @@ class GroupReporter:
             groups=[] if self._health.defers_to_hub else groups,
             is_lame_duck=health.is_lame_duck,
             storage_error=health.storage,
-            disk=status.disk,
-            reads=status.reads,
+            disk=self._disk,
+            reads=self._reads,
             elections=self._leaders.elections_won,
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,
@@ -114,8 +107,12 @@ class GroupReporter:
 
     async def _query_worker(self, options: GroupzOptions) -> list[ConsumerStatus]:
         """Refresh the status, and return the requested consumers."""
-        self._status = msgspec.convert(await self._store.operate(Status()), _Status, str_keys=True)
-        self._encryption = msgspec.convert(await self._store.operate(EncryptionStatus()), Encryption)
+        status = await self._store.operate(Status())
+        self._groups, self._disk = status.groups, msgspec.convert(status.disk, Disk, from_attributes=True)
+        self._reads = msgspec.convert(status.reads, ReadCounters, from_attributes=True)
+        self._encryption = msgspec.convert(
+            await self._store.operate(EncryptionStatus()), Encryption, from_attributes=True
+        )
         return await self._consumers(options)
 
     def _replica(self, status: RaftStatus | None, problem: str) -> Replica:
@@ -135,6 +132,6 @@ class GroupReporter:
         assignment = self._machine.assignments.get((options.account, options.stream))
         if assignment is not None and self._leaders.is_leader(assignment.group):
             with suppress(ApiError):  # deleted concurrently
-                view = await self._store.query(assignment.group, queries.Consumers())
-                return msgspec.convert(view.consumers, list[ConsumerStatus], from_attributes=True)
+                views = await self._store.query(assignment.group, queries.Consumers())
+                return msgspec.convert(views, list[ConsumerStatus], from_attributes=True)
         return []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final, TypeVar
 
 import trio
@@ -14,12 +13,10 @@ from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.monitoring.healthz import NodeHealth, UnloadedStream
 from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
 from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.transport.router_link import RouterLink
-from services.shared.engine.operations import Inspect
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META, Inspect
 
 BLOCKED_S: Final = 5.0
 """Monitoring pages stop waiting for a stream worker that has been stalled for this long."""
@@ -41,11 +38,6 @@ _REASONS: Final = {
 
 class WorkerBlockedError(Exception):
     """The stream worker does not answer, probably because it is blocked on its disk."""
-
-
-async def find_unhealthy(store: StreamStore) -> dict[int, str]:
-    """Return the stream worker's reason code for each unhealthy replica, by group."""
-    return {int(group): reason for group, reason in (await store.operate(Inspect())).items()}
 
 
 class HealthMonitor:
@@ -97,7 +89,7 @@ class HealthMonitor:
         try:
             if stall := describe_stall(self._store.stalled_s()):
                 raise WorkerBlockedError(stall)
-            unhealthy = await self.unless_blocked(partial(find_unhealthy, self._store), after_s=STALL_S)
+            unhealthy = await self.unless_blocked(lambda: self._store.operate(Inspect()), after_s=STALL_S)
         except WorkerBlockedError as error:
             return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure or str(error))
         meta = self._nodes.conflict

@@ -1,27 +1,13 @@
-"""Builds the JetStream `HEALTHZ` response."""
+"""Finds the faults that `HEALTHZ` reports on a node with JetStream."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Any, Final
 
 from msgspec import Struct, field
 
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.streams.registry import Account
-
-FIELDS: Final = {
-    "js-enabled": "bool",
-    "js-enabled-only": "bool",
-    "js-server-only": "bool",
-    "js-meta-only": "bool",
-    "account": "string",
-    "stream": "string",
-    "consumer": "string",
-    "details": "bool",
-}
-"""Request options and their types."""
-_LIVENESS: Final = ("js-enabled", "js-enabled-only")
+from services.shared.system.healthz import Fault, HealthError, HealthzOptions, check_listeners, check_options
 
 
 class UnloadedStream(Struct, frozen=True):
@@ -41,54 +27,26 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     unloaded: Sequence[UnloadedStream] = ()
 
 
-class _Fault(Struct, frozen=True):
-    """A failed check. `target` names the affected account, stream and consumer."""
-
-    code: int
-    kind: str
-    text: str
-    target: Mapping[str, str] = field(default_factory=dict)
-
-
-def is_local(options: Mapping[str, Any]) -> bool:
-    """Return whether the request is a liveness or readiness probe, which depends only on this node."""
-    return any(options.get(name) for name in (*_LIVENESS, "js-server-only"))
+def find_faults(
+    options: HealthzOptions, accounts: Collection[Account], *, health: NodeHealth, is_leader: Callable[[int], bool]
+) -> list[Fault]:
+    """Return the failed checks among those that the request selects."""
+    first = check_options(options) or _node_fault(options, health)
+    if first is None and not (options.is_local or options.js_meta_only):
+        first = _check_exists(options, accounts, is_leader)
+        if first is None:
+            return list(_stream_faults(options, accounts, health))
+    return [first] if first else []
 
 
-def build_healthz(
-    options: Mapping[str, Any], accounts: Collection[Account], *, health: NodeHealth, is_leader: Callable[[int], bool]
-) -> JsonObject:
-    """Return the health status, with the HTTP status in `status_code`."""
-    first = _node_fault(options, health)
-    if first is not None or is_local(options) or options.get("js-meta-only"):
-        faults = [first] if first else []
-    else:
-        missing = _check_exists(options, accounts, is_leader)
-        faults = [missing] if missing else list(_stream_faults(options, accounts, health))
-    if not faults:
-        return {"status": "ok", "status_code": 200}
-    code = faults[0].code
-    if options.get("details"):
-        errors = [{"type": fault.kind, **fault.target, "error": fault.text} for fault in faults]
-        return {"status": "error", "status_code": code, "errors": errors}
-    return {"status": "error" if code in (400, 500) else "unavailable", "status_code": code, "error": faults[0].text}
+def _node_fault(options: HealthzOptions, health: NodeHealth) -> Fault | None:
+    if health.is_lame_duck and not options.is_liveness:
+        return check_listeners(["server"])
+    error = f"JetStream log write error: {health.storage}" if health.storage else health.meta
+    return Fault(503, HealthError(type="JETSTREAM", error=error)) if error and not options.is_local else None
 
 
-def _node_fault(options: Mapping[str, Any], health: NodeHealth) -> _Fault | None:
-    if options.get("stream") and not options.get("account"):
-        return _Fault(400, "BAD_REQUEST", '"account" must not be empty when checking stream health')
-    if options.get("consumer") and not options.get("stream"):
-        return _Fault(400, "BAD_REQUEST", '"stream" must not be empty when checking consumer health')
-    if health.is_lame_duck and not any(options.get(name) for name in _LIVENESS):
-        return _Fault(500, "CONNECTION", "failed to be ready for connections after 1ms: server")
-    if is_local(options):
-        return None
-    if health.storage:
-        return _Fault(503, "JETSTREAM", f"JetStream log write error: {health.storage}")
-    return _Fault(503, "JETSTREAM", health.meta) if health.meta else None
-
-
-def _stream_faults(options: Mapping[str, Any], accounts: Collection[Account], health: NodeHealth) -> Iterator[_Fault]:
+def _stream_faults(options: HealthzOptions, accounts: Collection[Account], health: NodeHealth) -> Iterator[Fault]:
     problems = [(each.account, each.stream, "the resolver has not supplied its account") for each in health.unloaded]
     problems += [
         (account.name, stream.name, health.streams[stream.group])
@@ -97,26 +55,26 @@ def _stream_faults(options: Mapping[str, Any], accounts: Collection[Account], he
         if stream.group in health.streams
     ]
     for account, stream, problem in problems:
-        target = {"account": account, "stream": stream}
-        if all(options.get(key, "") in ("", name) for key, name in target.items()):
-            yield _Fault(503, "STREAM", f"JetStream stream '{account} > {stream}' is not current: {problem}", target)
+        if options.account in ("", account) and options.stream in ("", stream):
+            error = f"JetStream stream '{account} > {stream}' is not current: {problem}"
+            yield Fault(503, HealthError(type="STREAM", account=account, stream=stream, error=error))
 
 
 def _check_exists(
-    options: Mapping[str, Any], accounts: Collection[Account], is_leader: Callable[[int], bool]
-) -> _Fault | None:
-    account, stream, consumer = (options.get(name, "") for name in ("account", "stream", "consumer"))
+    options: HealthzOptions, accounts: Collection[Account], is_leader: Callable[[int], bool]
+) -> Fault | None:
+    account, stream, consumer = options.account, options.stream, options.consumer
     if not account:
         return None
-    matched = next(
-        (candidate for candidate in accounts if candidate.name == account and candidate.limits is not None), None
-    )
+    matched = next((each for each in accounts if each.name == account and each.limits is not None), None)
     if matched is None:
-        return _Fault(404, "ACCOUNT", f'JetStream account "{account}" not found', {"account": account})
+        return Fault(
+            404, HealthError(type="ACCOUNT", account=account, error=f'JetStream account "{account}" not found')
+        )
     if stream and stream not in matched.streams:
-        text = f'JetStream stream "{stream}" not found on account "{account}"'
-        return _Fault(404, "STREAM", text, {"account": account, "stream": stream})
+        error = f'JetStream stream "{stream}" not found on account "{account}"'
+        return Fault(404, HealthError(type="STREAM", account=account, stream=stream, error=error))
     if consumer and is_leader(matched.streams[stream].group) and consumer not in matched.streams[stream].consumers:
-        text = f'JetStream consumer "{consumer}" not found for stream "{stream}" on account "{account}"'
-        return _Fault(404, "CONSUMER", text, {"account": account, "stream": stream, "consumer": consumer})
+        error = f'JetStream consumer "{consumer}" not found for stream "{stream}" on account "{account}"'
+        return Fault(404, HealthError(type="CONSUMER", account=account, stream=stream, consumer=consumer, error=error))
     return None

@@ -9,15 +9,14 @@ from typing import Final
 import trio
 
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.monitoring.health import find_unhealthy
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.directory import list_quarantined
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.registry import Registry
-from services.shared.engine.operations import Incident
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META, Inspect
+from services.shared.engine.stream_events import Incident
 from services.shared.telemetry.log import Logger
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -65,7 +64,7 @@ class IncidentReporter:
         """Poll for groups that have lost their quorum and report each loss once."""
         while True:
             await trio.sleep(CHECK_INTERVAL_S)
-            unhealthy = await find_unhealthy(self._store)
+            unhealthy = await self._store.operate(Inspect())
             self._damaged_replicas = sum(reason in ("damaged", "read_errors") for reason in unhealthy.values())
             leaderless = [group for group, reason in unhealthy.items() if reason == "no_leader"]
             self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
@@ -80,14 +79,14 @@ class IncidentReporter:
             return
         account, stream = self._registry.by_group[group]
         is_first = min(filter(self._nodes.is_online, stream.assignment.hosts), default=0) == self._nodes.local.node_id
-        cluster = (await self._info_builder.cluster_info(stream)).get("cluster", {})
-        if is_first and "replicas" in cluster and "leader" not in cluster:
+        cluster = await self._info_builder.cluster_info(stream)
+        if is_first and cluster is not None and cluster.replicas is not None and not cluster.leader:
             self._advise(account.number, advisories.leader_changed(account.name, stream.name, cluster))
 
     def report(self, group: int, incident: Incident) -> None:
         """Log an incident, and publish an advisory if it is a recovery or a loss."""
         name = self._name(group)
-        match incident.what:
+        match incident.kind:
             case "quarantined":
                 subject = "the WAL" if group == META else name
                 self._log.error(f"JetStream quarantined files of {subject} in {incident.path}: {incident.reason}")

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.monitoring import healthz, jsz, raftz
+from services.jetstream_node.monitoring import jsz, raftz
 from services.jetstream_node.monitoring.collector import StatsCollector
 from services.jetstream_node.monitoring.health import HealthMonitor
+from services.jetstream_node.monitoring.healthz import NodeHealth, find_faults
 from services.jetstream_node.monitoring.incidents import IncidentReporter
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
+from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz
+from services.shared.system.jetstream_status import JetStreamSummary, JszOptions, RaftzOptions
+from services.shared.system.request_options import OptionsError, OptionsT, parse_request_options
 from services.shared.system.requests import Endpoint, EndpointError
-from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+from services.shared.wire.times import rfc3339
 
 _ACCOUNT_TOKEN: Final = 3
 
@@ -42,80 +46,66 @@ class MonitoringPages:
         self._leaders = leaders
         self._settings = settings
 
-    async def summary(self) -> JsonObject:
+    async def summary(self) -> JetStreamSummary:
         """Return the configuration and usage totals that the routers include in their own reports."""
         totals, meta = await self._collector.totals(), await self._collector.meta()
-        return {
-            "config": jsz.build_config(self._settings),
-            "stats": jsz.build_stats(self._accounts.values(), totals, has_meta_group=bool(meta)),
-            **({"meta": meta} if meta else {}),
-            "limits": jsz.build_limits(self._settings.options),
-        }
+        return JetStreamSummary(
+            config=jsz.build_config(self._settings),
+            stats=jsz.build_stats(self._accounts.values(), totals, has_meta_group=meta is not None),
+            meta=meta,
+            limits=jsz.build_limits(self._settings.options),
+        )
 
-    async def prepare(self, name: str, subject: str, body: bytes, *, server_id: str) -> Endpoint:
+    async def prepare(self, name: str, subject: str, body: bytes, *, server_id: str) -> Endpoint[Any]:
         """Collect the data that an endpoint needs and return its synchronous handler. Raise WorkerBlockedError."""
         if name == "HEALTHZ":
-            health = await self._health.state(with_replicas=not _is_probe(body))
-            return Endpoint(
-                lambda request: healthz.build_healthz(
-                    request.options,
-                    self._accounts.values(),
-                    health=health,
-                    is_leader=self._leaders.is_leader,
-                ),
-                kind="HealthzEventOptions",
-                field_types=healthz.FIELDS,
-            )
+            health = await self._health.state(with_replicas=not _peek(body, HealthzOptions).is_local)
+            return Endpoint(lambda options, _: self._healthz(options, health), HealthzOptions)
         return await self._health.unless_blocked(partial(self._prepare_report, name, subject, body, server_id))
 
-    async def _prepare_report(self, name: str, subject: str, body: bytes, server_id: str) -> Endpoint:
+    async def _prepare_report(self, name: str, subject: str, body: bytes, server_id: str) -> Endpoint[Any]:
         if name == "RAFTZ":
-            context, groups = self._collector.context, await self._collector.groups()
-            return Endpoint(
-                lambda request: (
-                    raftz.build_raftz(context, groups, request.options, local_id=self._leaders.local_id)
-                    if context
-                    else {}
-                ),
-                kind="RaftzEventOptions",
-                field_types=raftz.FIELDS,
-            )
-        stats = await self._collector.stats(details=b"stream" in body.lower(), consumers=b"consumer" in body.lower())
+            groups = await self._collector.groups()
+            return Endpoint(lambda options, _: self._raftz(options, groups), RaftzOptions)
+        wanted, now = _peek(body, JszOptions), rfc3339(time.time_ns())
         if name == "ACCOUNT.JSZ":
-            account_name = subject.split(".")[_ACCOUNT_TOKEN]
-            return Endpoint(
-                lambda request: self._account_jsz(account_name, stats, request.options),
-                kind="JszEventOptions",
-                field_types=jsz.FIELDS,
-            )
-        return Endpoint(
-            lambda request: self._jsz(server_id, stats, request.options), kind="JszEventOptions", field_types=jsz.FIELDS
-        )
+            account = subject.split(".")[_ACCOUNT_TOKEN]
+            stats = await self._collector.stats(replace(wanted, account=account), now=now)
+            return Endpoint(lambda *_: self._account_jsz(account, stats), JszOptions)
+        # Unlike in the request for one account, `consumer` implies `streams`.
+        stats = await self._collector.stats(replace(wanted, streams=wanted.streams or wanted.consumer), now=now)
+        return Endpoint(lambda options, _: self._jsz(options, stats, server_id=server_id, now=now), JszOptions)
 
-    def _jsz(self, server_id: str, stats: jsz.StreamStats, options: Mapping[str, Any]) -> JsonObject | None:
+    def _healthz(self, options: HealthzOptions, health: NodeHealth) -> Healthz:
+        faults = find_faults(options, self._accounts.values(), health=health, is_leader=self._leaders.is_leader)
+        return build_healthz(options, faults)
+
+    def _raftz(self, options: RaftzOptions, groups: list[raftz.Group]) -> dict[str, dict[str, raftz.GroupInfo]]:
+        context = self._collector.context
+        return raftz.build_raftz(context, groups, options, local_id=self._leaders.local_id) if context else {}
+
+    def _jsz(self, options: JszOptions, stats: jsz.StreamStats, *, server_id: str, now: str) -> jsz.Jsz | None:
         """Build the `JSZ` response. Return None if `leader_only` is set and this node is not the meta leader."""
-        if options.get("leader_only") and not self._leaders.is_leader(META):
+        if options.leader_only and not self._leaders.is_leader(META):
             return None
-        page = jsz.build_jsz(
-            self._settings, self._accounts.values(), stats, options, server_id=server_id, now_ns=time.time_ns()
-        )
-        return page | (
-            {"incidents": counters} if (counters := self._incidents.counters(self._settings.directory)) else {}
+        incidents = self._incidents.counters(self._settings.directory)
+        return jsz.build_jsz(
+            self._settings, self._accounts.values(), stats, options, server_id=server_id, now=now, incidents=incidents
         )
 
-    def _account_jsz(self, name: str, stats: jsz.StreamStats, options: Mapping[str, Any]) -> JsonObject:
+    def _account_jsz(self, name: str, stats: jsz.StreamStats) -> jsz.AccountDetail:
         """Build the `JSZ` response for one account."""
         account = next((candidate for candidate in self._accounts.values() if candidate.name == name), None)
         if account is None:
             raise EndpointError(f'account "{name}" not found')
         if account.limits is None:
             raise EndpointError(f'account "{name}" not jetstream enabled')
-        # Unlike in the server-wide `JSZ`, `consumer` does not imply `streams`.
-        wants_streams = bool(options.get("streams"))
-        return jsz.build_account_detail(account, stats, options, streams=wants_streams, now_ns=time.time_ns())
+        return jsz.build_account_detail(account, stats)
 
 
-def _is_probe(body: bytes) -> bool:
-    with suppress(InvalidJsonError):  # the endpoint rejects a malformed body
-        return healthz.is_local(decode_json(body, JsonObject))
-    return False
+def _peek(body: bytes, kind: type[OptionsT]) -> OptionsT:
+    """Return a request's options, or the defaults if it is malformed. The endpoint rejects it afterwards."""
+    try:
+        return parse_request_options(body, kind)
+    except OptionsError:
+        return kind()

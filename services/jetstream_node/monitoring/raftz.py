@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from services.jetstream_node.cluster.info import ClusterContext
 from services.jetstream_node.cluster.roster import peer_id
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.storage.queries import RaftStatus
+from services.shared.engine.operations import RaftStatus
+from services.shared.system.jetstream_status import RaftzOptions
 from services.shared.wire.times import format_go_duration, rfc3339
 
-FIELDS: Final = {"account": "string", "group": "string"}
-"""Request options and their types."""
 META_NAME: Final = "_meta_"
 
 
@@ -27,56 +25,85 @@ class Group(Struct, frozen=True, kw_only=True):
     since_ns: int
 
 
+class LogInfo(Struct, frozen=True, kw_only=True):
+    messages: int
+    first_seq: int
+    last_seq: int
+
+
+class RaftPeer(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Only the leader knows a peer's progress."""
+
+    name: str
+    known: bool
+    last_replicated_index: int | None = None
+    last_seen: str = ""
+
+
+class GroupInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    id: str
+    state: str
+    size: int
+    quorum_needed: int
+    committed: int
+    applied: int
+    leader: str = ""
+    leader_since: str = ""
+    ever_had_leader: bool
+    term: int
+    voted_for: str = ""
+    pterm: int
+    pindex: int
+    system_account: bool
+    traffic_account: str
+    wal: LogInfo
+    peers: dict[str, RaftPeer]
+
+
 def build_raftz(
-    context: ClusterContext, groups: Sequence[Group], options: Mapping[str, Any], *, local_id: int
-) -> JsonObject:
-    """Return the groups of the requested account, by name. The default is the system account."""
-    account = options.get("account") or context.system_account
-    group_filter = options.get("group")
-    rendered = {
-        group.name: _render_group(context, group, local_id=local_id)
+    context: ClusterContext, groups: Sequence[Group], options: RaftzOptions, *, local_id: int
+) -> dict[str, dict[str, GroupInfo]]:
+    """Return the groups of the requested account, by account and name. The default is the system account."""
+    account = options.account or context.system_account
+    infos = {
+        group.name: _describe_group(context, group, local_id=local_id)
         for group in sorted(groups, key=lambda item: item.name)
-        if group.account == account and group_filter in (None, "", group.name)
+        if group.account == account and options.group in ("", group.name)
     }
-    return {account: rendered} if rendered else {}
+    return {account: infos} if infos else {}
 
 
-def _render_group(context: ClusterContext, group: Group, *, local_id: int) -> JsonObject:
-    status = group.status
-
+def _describe_group(context: ClusterContext, group: Group, *, local_id: int) -> GroupInfo:
     def peer(node_id: int) -> str:
-        return peer_id(context.name_of(node_id))
+        return peer_id(context.name_of(node_id)) if node_id else ""
 
-    leader, voters = status.leader, status.voters
-    compacted, last = status.compacted, status.last
-    return {
-        "id": peer(local_id),
-        "state": "LEADER" if leader == local_id else "FOLLOWER",
-        "size": len(voters),
-        "quorum_needed": len(voters) // 2 + 1,
-        "committed": status.commit,
-        "applied": status.applied,
-        **({"leader": peer(leader)} if leader else {}),
-        **({"leader_since": rfc3339(group.since_ns)} if leader == local_id else {}),
-        "ever_had_leader": status.term > 0,
-        "term": status.term,
-        **({"voted_for": peer(status.vote)} if status.vote else {}),
-        "pterm": status.last_term,
-        "pindex": last,
-        "system_account": True,
-        "traffic_account": context.system_account,
-        "wal": {"messages": last - compacted, "first_seq": compacted + 1, "last_seq": last},
-        "peers": {
-            peer(node_id): _render_peer(context, node_id, status) for node_id in sorted(voters) if node_id != local_id
-        },
-    }
+    status, is_leader = group.status, group.status.leader == local_id
+    return GroupInfo(
+        id=peer(local_id),
+        state="LEADER" if is_leader else "FOLLOWER",
+        size=len(status.voters),
+        quorum_needed=len(status.voters) // 2 + 1,
+        committed=status.commit,
+        applied=status.applied,
+        leader=peer(status.leader),
+        leader_since=rfc3339(group.since_ns) if is_leader else "",
+        ever_had_leader=status.term > 0,
+        term=status.term,
+        voted_for=peer(status.vote),
+        pterm=status.last_term,
+        pindex=status.last,
+        system_account=True,
+        traffic_account=context.system_account,
+        wal=LogInfo(messages=status.last - status.compacted, first_seq=status.compacted + 1, last_seq=status.last),
+        peers={peer(each): _describe_peer(context, each, status) for each in sorted(status.voters) if each != local_id},
+    )
 
 
-def _render_peer(context: ClusterContext, node_id: int, status: RaftStatus) -> JsonObject:
-    """Describe a peer. Only the leader knows its replication progress."""
+def _describe_peer(context: ClusterContext, node_id: int, status: RaftStatus) -> RaftPeer:
     progress = next((other for other in status.followers if other.node == node_id), None)
-    info: JsonObject = {"name": context.name_of(node_id), "known": True}
-    if progress is None:
-        return info
-    replicated = {"last_replicated_index": status.last - progress.lag}
-    return info | replicated | {"last_seen": format_go_duration(progress.inactive_ns)}
+    return RaftPeer(
+        name=context.name_of(node_id),
+        known=True,
+        last_replicated_index=status.last - progress.lag if progress else None,
+        last_seen=format_go_duration(progress.inactive_ns) if progress else "",
+    )

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
-import msgspec
 import trio
 from msgspec.structs import replace
 
@@ -18,7 +17,8 @@ from services.jetstream_node.monitoring.health import WorkerBlockedError
 from services.jetstream_node.monitoring.pages import MonitoringPages
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.events import Delivery
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.messages import Message
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity
 from services.shared.system.encoding import encode_response
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
@@ -96,7 +96,7 @@ class SystemEndpoints:
     async def _handle(self, event: Delivery) -> None:
         def fail(description: str = DESCRIPTION, code: int = HTTPStatus.INTERNAL_SERVER_ERROR) -> None:
             response = self._services.status_response(description, code=code)
-            self._engine.publish([(event.account, event.reply, b"", 0, response)])
+            self._engine.publish([Message(event.account, event.reply, response)])
 
         with Boundary(self._log, "a JetStream system request", on_failure=fail):
             try:
@@ -119,8 +119,8 @@ class SystemEndpoints:
             text = self._services.handle(endpoint, body)
         if text is None:
             return
-        response = encode_response(text, request_headers=headers) if headers else {"headers": b"", "body": text}
-        self._engine.publish([(account, reply, b"", len(response["headers"]), response["headers"] + response["body"])])
+        response = encode_response(text, request_headers=headers)
+        self._engine.publish([Message(account, reply, response["body"], headers=response["headers"])])
 
     async def _handle_fleet_endpoint(self, name: str, body: bytes) -> bytes:
         try:
@@ -129,7 +129,7 @@ class SystemEndpoints:
             report = await self._reporter.report(decode_json(body, GroupzOptions))
         except (ApiError, InvalidJsonError) as error:
             return self._services.status_response(str(error))
-        return self._services.data_response(msgspec.to_builtins(report))
+        return self._services.data_response(report)
 
     async def publish_stats(self) -> None:
         """Publish the current JetStream statistics to the node's routers."""
@@ -137,4 +137,4 @@ class SystemEndpoints:
             return
         self._collect_counts()
         payload = encode_json(await self._pages.summary())
-        self._engine.publish([(system, JETSTREAM_STATS.encode(), b"", 0, payload)])
+        self._engine.publish([Message(system, JETSTREAM_STATS.encode(), payload)])

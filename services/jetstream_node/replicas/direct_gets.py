@@ -9,13 +9,13 @@ import trio
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.stale_reads import allows_stale_reads
-from services.jetstream_node.streams.subjects import Subscription, api_prefixes
-from services.shared.engine.streams import DIRECT_GET, GROUP_BITS
+from services.jetstream_node.streams.subjects import api_prefixes
+from services.shared.engine import queries
+from services.shared.engine.messages import DIRECT_GET, KIND_BITS, Subscription
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 
@@ -63,7 +63,7 @@ class DirectGetSubscriptions:
         """Stop a replica from receiving requests."""
         reader = self._readers.pop(group, None)
         if reader is not None and reader.subscriptions:
-            self._store.unsubscribe(sorted(reader.subscriptions))
+            self._store.unsubscribe(list(reader.subscriptions))
 
     def recheck_mirrors(self) -> None:
         """Update the mirrors after a stream has started or stopped forbidding stale reads."""
@@ -76,14 +76,16 @@ class DirectGetSubscriptions:
         if (registered := self._registry.by_group.get(group)) is not None:
             account, stream = registered
             wanted = {
-                (account.number, f"{prefix}DIRECT.GET.{name}{suffix}", QUEUE, group << GROUP_BITS | DIRECT_GET)
+                Subscription(
+                    account.number, f"{prefix}DIRECT.GET.{name}{suffix}", group << KIND_BITS | DIRECT_GET, QUEUE
+                )
                 for name in _served_names(account, stream.config, has_caught_up=reader.has_caught_up)
                 for prefix in api_prefixes(self._domain)
                 for suffix in ("", ".>")
             }
         if wanted != reader.subscriptions:
-            self._store.unsubscribe(sorted(reader.subscriptions - wanted))
-            self._store.subscribe(sorted(wanted - reader.subscriptions))
+            self._store.unsubscribe(list(reader.subscriptions - wanted))
+            self._store.subscribe(list(wanted - reader.subscriptions))
             reader.subscriptions = wanted
 
     def _awaits_catch_up(self, group: int, reader: _Reader) -> bool:
@@ -101,7 +103,7 @@ class DirectGetSubscriptions:
             delay_s = min(2 * delay_s, POLL_MAX_S)
             # An ApiError means that the stream was removed concurrently.
             with Boundary(self._log, "the direct gets of a stream"), suppress(ApiError):
-                views = (await self._store.query(group, queries.Sources())).sources
+                views = await self._store.query(group, queries.Sources())
                 reader.has_caught_up = any(view.seq and view.active >= 0 and view.lag < CAUGHT_UP_LAG for view in views)
         reader.is_polled = False
         if self._readers.get(group) is reader:

@@ -13,7 +13,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.telemetry.log import Logger
 
 STALL_S: Final = 1.0

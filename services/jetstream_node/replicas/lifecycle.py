@@ -11,23 +11,22 @@ from functools import partial
 
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage import commands, queries
-from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subjects import (
-    Subscription,
-    iter_consumer_subscriptions,
-    iter_stream_subscriptions,
-)
-from services.shared.engine.streams import GROUP_BITS, PUBLISH
+from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
+from services.shared.engine import commands, queries
+from services.shared.engine.documents import ConsumerConfigJson
+from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
+from services.shared.engine.queries import ConsumerView
 from services.shared.process.batches import BATCH_SIZE, for_each_batch
+from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -82,8 +81,8 @@ class StreamLifecycle:
             before = self._collect_consumer_subscriptions(changed)
             self._restricted = names
             after = self._collect_consumer_subscriptions(changed)
-            self._store.unsubscribe(sorted(before - after))
-            self._store.subscribe(sorted(after - before))
+            self._store.unsubscribe(list(before - after))
+            self._store.subscribe(list(after - before))
 
     def _collect_consumer_subscriptions(self, accounts: frozenset[str]) -> set[Subscription]:
         return {
@@ -124,7 +123,7 @@ class StreamLifecycle:
 
     async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
         page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=BATCH_SIZE))
-        return [Consumer(each.name, each.config, each.created, each.watch) for each in page.consumers]
+        return [Consumer(each.name, decode_consumer_config(each.config), each.created, each.watch) for each in page]
 
     def _register_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
         index = self.consumer_index(stream)
@@ -136,7 +135,7 @@ class StreamLifecycle:
 
     def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
         self._hold_output()
-        self._store.subscribe(sorted(stream_subscriptions))
+        self._store.subscribe(list(stream_subscriptions))
         self._source_links.start(account, stream)
 
     def _subscribe_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
@@ -177,9 +176,7 @@ class StreamLifecycle:
     def _publish_subscriptions(self, group: int) -> list[Subscription]:
         """Return the subscriptions through which a served stream receives publishes."""
         _, _, stream_subscriptions = self._served.get(group, (None, None, set[Subscription]()))
-        return sorted(
-            subscription for subscription in stream_subscriptions if subscription[-1] == group << GROUP_BITS | PUBLISH
-        )
+        return [each for each in stream_subscriptions if each.tag == group << KIND_BITS | PUBLISH]
 
     async def stop_serving(self, group: int, *, deleted: bool) -> None:
         """Stop serving a stream because leadership was lost or the stream was `deleted`."""
@@ -189,7 +186,7 @@ class StreamLifecycle:
         consumers = list(stream.consumers.values())
         stream.consumers = {}
         del self._indexes[group]
-        self._store.unsubscribe(sorted(stream_subscriptions))
+        self._store.unsubscribe(list(stream_subscriptions))
         await for_each_batch(consumers, partial(self._unsubscribe_consumers, account, stream, deleted=deleted))
         if deleted:
             self._advise(account.number, advisories.stream_action(stream.name, "delete"))
@@ -207,8 +204,8 @@ class StreamLifecycle:
             self._subscribe(account, stream, after)
             await for_each_batch(list(stream.consumers.values()), partial(self._subscribe_consumers, account, stream))
             return
-        self._store.unsubscribe(sorted(before - after))
-        self._store.subscribe(sorted(after - before))
+        self._store.unsubscribe(list(before - after))
+        self._store.subscribe(list(after - before))
         self._source_links.start(account, stream)
 
     # Consumers.
@@ -224,9 +221,10 @@ class StreamLifecycle:
         before = stream.consumers.get(name)
         created = before.created if before else created
         index = self.consumer_index(stream)
+        command = commands.CreateConsumer(name, ConsumerConfigJson(encode_struct(config)), created)
         index.add_pending(name, config)
         try:
-            view = await self._store.execute(stream.group, commands.CreateConsumer(name, config, created))
+            view = await self._store.execute(stream.group, command)
         finally:
             index.remove_pending(name)
         self._hold_output()

@@ -11,8 +11,9 @@ from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.divergence import HistoryChange
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.streams.advisories import Notification, from_notification
+from services.jetstream_node.streams.advisories import from_notification
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from services.shared.engine.stream_events import Notification
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 

@@ -10,19 +10,27 @@ from typing import Final, Protocol, assert_never
 
 import trio
 
-from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
+from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker, epoch
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
 from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage import commands
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.jetstream_node.streams.staging import engine_config
+from services.jetstream_node.streams.staging import encode_engine_config
 from services.jetstream_node.streams.stale_reads import allows_stale_reads
-from services.shared.engine.operations import Assign, Quarantine, epoch
+from services.shared.engine import commands
+from services.shared.engine.operations import (
+    Assign,
+    ChangeMembers,
+    GroupStatus,
+    Quarantine,
+    RemoveStream,
+    TransferLeadership,
+)
+from services.shared.engine.stream_events import RoleName
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -124,7 +132,7 @@ class Reconciler:
         self._schedule(assignment.group)
         self._signals.notify(assignment.group)
 
-    def on_role_change(self, group: int, role: str) -> None:
+    def on_role_change(self, group: int, role: RoleName) -> None:
         """Record this node's new Raft role in a stream's group."""
         replica = self._get_replica(group)
         replica.is_leader = role == "leader"
@@ -174,7 +182,7 @@ class Reconciler:
 
     def transfer_leadership(self, group: int, transferee: int) -> None:
         """Start transferring leadership of a group. A `transferee` of 0 selects the most up-to-date follower."""
-        self._store.transfer(group, transferee)
+        self._store.operate_nowait(TransferLeadership(group, transferee))
         self._leaders.begin_transfer(group)
         if self._nursery is not None:
             self._nursery.start_soon(self._finish_transfer, group, transferee)
@@ -187,7 +195,7 @@ class Reconciler:
         await self._leaders.wait_stepped_down(group, timeout_s=ACK_GRACE_S)
         if self._leaders.is_leader(group):
             self._lifecycle.drain(group)
-            self._store.transfer(group, transferee)
+            self._store.operate_nowait(TransferLeadership(group, transferee))
             await self._leaders.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
         if self._leaders.is_leader(group) and group not in self._yielded:
             self._lifecycle.resume(group)
@@ -354,7 +362,7 @@ class Reconciler:
                 return
             if reason:
                 await self._store.operate(Quarantine(group, reason))
-            await self._store.remove(group)
+            await self._store.operate(RemoveStream(group))
             self._unverified.discard(group)
             replica.on_disk = replica.is_open = replica.is_readable = False
             self._leaders.forget(group)
@@ -363,7 +371,7 @@ class Reconciler:
             case Step.OPEN:
                 await self._open(replica, assignment)
             case Step.CONFIGURE:
-                await self._store.execute(group, commands.Update(engine_config(assignment.config)))
+                await self._store.execute(group, commands.Update(encode_engine_config(assignment.config)))
                 replica.version = assignment.version
                 await self._lifecycle.reconfigure(group)
             case Step.SERVE:
@@ -375,7 +383,7 @@ class Reconciler:
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:
-                self._store.change_members(group, assignment.move_index, assignment.peers)
+                self._store.operate_nowait(ChangeMembers(group, assignment.move_index, assignment.peers))
                 replica.requested_move = assignment.move_index
             case Step.SETTLE:
                 await self._coordinator.on_move_complete(assignment)
@@ -389,7 +397,7 @@ class Reconciler:
         if assignment is None:
             return "" if self._machine.was_deleted(group) else "the meta group has no record of this stream"
         try:
-            view = await self._store.raft_status(group)
+            view = await self._store.operate(GroupStatus(group))
             is_assigned, last_term = view.is_assigned, view.last_term
         except ApiError:
             is_assigned, last_term = True, 0  # the WAL has no replica, but files may have outlived it

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Raw
+from msgspec.structs import replace
 
 from services.jetstream_node.cluster.info import (
     ClusterContext,
@@ -16,30 +16,24 @@ from services.jetstream_node.cluster.info import (
     format_group_name,
 )
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.config import render_config
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.config import encode_config
+from services.jetstream_node.schema.info import Alternate, ClusterInfo, ConsumerInfo, Origins, StreamInfo
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage import queries
-from services.jetstream_node.storage.queries import RaftStatus, StreamView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.shared.engine.operations import GroupStatus, RaftStatus
+from services.shared.engine.queries import ConsumerView, StreamState
 from services.shared.wire.times import ZERO_TIME
 
-_EMPTY_STATE: Final = {
-    "messages": 0,
-    "bytes": 0,
-    "first_seq": 0,
-    "first_ts": ZERO_TIME,
-    "last_seq": 0,
-    "last_ts": ZERO_TIME,
-    "consumer_count": 0,
-}
+_EMPTY_STATE: Final = StreamState(
+    messages=0, bytes=0, first_seq=0, first_ts=ZERO_TIME, last_seq=0, last_ts=ZERO_TIME, consumer_count=0
+)
 
 
 class InfoBuilder:
     """Builds info objects. `name` is this node's server name; `context` is None on a standalone node."""
 
-    __slots__ = ("_domain", "_leaders", "_name", "_source_links", "_store", "context")
+    __slots__ = ("_domain", "_leaders", "_source_links", "_store", "context", "standalone_cluster")
 
     def __init__(
         self,
@@ -55,82 +49,96 @@ class InfoBuilder:
         self._source_links = source_links
         self._leaders = leaders
         self._domain = domain
-        self._name = name
+        self.standalone_cluster: Final = ClusterInfo(leader=name)
+        """What a standalone node reports in `STREAM.INFO` and `JSZ`."""
         self.context = context
 
     async def stream_info(
-        self, stream: Stream, *, now: str, versions: bool, view: StreamView | None = None
-    ) -> JsonObject:
-        """Return stream info. Pass `view` to reuse the result of an earlier query."""
-        state = view.state if view else (await self._store.query(stream.group, queries.Info())).state
-        return await self._assemble(stream, render_config(stream.config, versions=versions), state, None, now=now)
+        self, stream: Stream, state: StreamState, *, now: str, versions: bool, status: RaftStatus | None = None
+    ) -> StreamInfo:
+        """Describe a stream that this node leads. Pass `status` to reuse the result of an earlier query."""
+        config = encode_config(stream.config, versions=True) if versions else stream.encoded_config
+        cluster, origins = await self.cluster_info(stream, status=status), await self.origins(stream)
+        return StreamInfo(
+            config=config,
+            created=stream.created,
+            state=state,
+            domain=self._domain,
+            cluster=cluster,
+            mirror=origins.mirror,
+            sources=origins.sources,
+            ts=now,
+        )
 
-    async def list_entry(self, stream: Stream, state: Raw, status: RaftStatus | None, *, now: str) -> JsonObject:
-        """Return the `STREAM.LIST` entry of a stream that this node leads. Its large fields are already encoded."""
-        return await self._assemble(stream, stream.encoded_config, state, status, now=now)
+    async def consumer_info(
+        self,
+        stream: Stream,
+        consumer: Consumer,
+        view: ConsumerView,
+        *,
+        now: str,
+        versions: bool = False,
+        status: RaftStatus | None = None,
+    ) -> ConsumerInfo:
+        """Describe a consumer, with the state in the stream worker's `view`."""
+        return ConsumerInfo(
+            stream_name=stream.name,
+            name=consumer.name,
+            created=consumer.created,
+            cluster=await self.cluster_info(stream, consumer, status=status),
+            config=encode_config(consumer.config, versions=versions),
+            delivered=view.delivered,
+            ack_floor=view.ack_floor,
+            num_ack_pending=view.num_ack_pending,
+            num_redelivered=view.num_redelivered,
+            num_waiting=view.num_waiting,
+            num_pending=view.num_pending,
+            push_bound=view.push_bound,
+            paused=view.paused,
+            pause_remaining=view.pause_remaining,
+            dead_letters=view.dead_letters,
+            ts=now,
+            priority_groups=view.priority_groups,
+            reset_seq=view.reset_seq,
+        )
 
-    async def _assemble(
-        self, stream: Stream, config: JsonObject | Raw, state: JsonObject | Raw, status: RaftStatus | None, *, now: str
-    ) -> JsonObject:
-        info: JsonObject = {"config": config, "created": stream.created, "state": state}
-        if self._domain:
-            info["domain"] = self._domain
-        if self.context is not None:
-            info |= await self.cluster_info(stream, status=status)
-        if stream.config.mirror is not None or stream.config.sources:
-            info |= await self.source_info(stream)
-        info["ts"] = now
-        return info
-
-    async def source_info(self, stream: Stream) -> JsonObject:
-        """Return the `mirror` or `sources` field. Empty unless this node leads the stream."""
+    async def origins(self, stream: Stream) -> Origins:
+        """Describe a stream's mirror or sources. The result is empty unless this node leads the stream."""
         return await self._source_links.build_info(stream)
 
     async def cluster_info(
         self, stream: Stream, consumer: Consumer | None = None, *, status: RaftStatus | None = None
-    ) -> JsonObject:
-        """Return the `cluster` field of a stream or consumer. Empty on a standalone node."""
+    ) -> ClusterInfo | None:
+        """Describe where a stream or consumer runs, or return None on a standalone node."""
         if self.context is None:
-            return {}
+            return None
         group, replicas = stream.group, stream.config.num_replicas
-        move_info = build_move_info(self.context, stream.assignment) if consumer is None else {}
+        move = build_move_info(self.context, stream.assignment) if consumer is None else None
         if consumer is not None:
             replicas = count_consumer_replicas(consumer.config, stream.config)
         if replicas == 1:
-            leader = self._leaders.leader_of(group) or self._leaders.local_id
-            return {"cluster": build_single_replica_info(self.context, leader) | move_info}
-        kind, consumer_name = ("S", "") if consumer is None else ("C", consumer.name)
-        name = format_group_name(kind, stream.config, group, replicas=replicas, consumer=consumer_name)
-        view = status or await self._store.raft_status(group)
-        info = build_cluster_info(self.context, view, group_name=name, since_ns=self._leaders.since_ns(group))
-        return {"cluster": info | move_info}
+            info = build_single_replica_info(self.context, self._leaders.leader_of(group) or self._leaders.local_id)
+        else:
+            kind, consumer_name = ("S", "") if consumer is None else ("C", consumer.name)
+            name = format_group_name(kind, stream.config, group, replicas=replicas, consumer=consumer_name)
+            if status is None:
+                status = await self._store.operate(GroupStatus(group))
+            info = build_cluster_info(self.context, status, group_name=name, since_ns=self._leaders.since_ns(group))
+        return info if move is None else replace(info, desired=move)
 
-    def alternates(self, account: Account, stream: Stream) -> JsonObject:
-        """Return the `alternates` field, which lists a stream and its mirrors.
-
-        Empty without mirrors or on a standalone node.
-        """
+    def alternates(self, account: Account, stream: Stream) -> list[Alternate]:
+        """List a stream and its mirrors. The list is empty without mirrors, and on a standalone node."""
         mirrors = account.mirrors_of(stream.name)
         if self.context is None or not mirrors:
-            return {}
-        domain, locate = {"domain": self._domain} if self._domain else {}, self.context.locate
-        return {
-            "alternates": [
-                {"name": one.name, **domain, "cluster": locate(one.assignment.peers)} for one in (stream, *mirrors)
-            ]
-        }
+            return []
+        return [
+            Alternate(name=each.name, domain=self._domain, cluster=self.context.locate(each.assignment.peers))
+            for each in (stream, *mirrors)
+        ]
 
-    def offline_info(self, stream: Stream, *, now: str) -> JsonObject:
+    def offline_info(self, stream: Stream, *, now: str) -> StreamInfo:
         """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""
-        cluster = {} if self.context is None else {"cluster": build_offline_info(self.context, stream.assignment.peers)}
-        return {
-            "config": render_config(stream.config),
-            "created": stream.created,
-            "state": _EMPTY_STATE,
-            **cluster,
-            "ts": now,
-        }
-
-    def standalone_cluster_info(self) -> JsonObject:
-        """Return the `cluster` field that a standalone node reports. Empty in a cluster."""
-        return {"cluster": {"leader": self._name}} if self.context is None else {}
+        cluster = None if self.context is None else build_offline_info(self.context, stream.assignment.peers)
+        return StreamInfo(
+            config=stream.encoded_config, created=stream.created, state=_EMPTY_STATE, cluster=cluster, ts=now
+        )

@@ -52,12 +52,13 @@ class RpcCoordinator:
         self, account: Account, stream: Stream, consumers: Sequence[Consumer | None], *, is_leader: bool
     ) -> None:
         """Publish an advisory for each consumer, or for the stream if it is None. All have the same peers."""
-        cluster = (await self._info_builder.cluster_info(stream, consumers[0])).get("cluster", {})
+        cluster = await self._info_builder.cluster_info(stream, consumers[0])
+        if cluster is None or cluster.replicas is None or is_leader != bool(cluster.leader):
+            return
 
         def advise(batch: Sequence[Consumer | None]) -> None:
             for consumer in batch:
                 name = consumer.name if consumer else ""
                 self._advise(account.number, leader_changed(account.name, stream.name, cluster, consumer=name))
 
-        if "replicas" in cluster and is_leader == ("leader" in cluster):
-            await for_each_batch(consumers, advise)
+        await for_each_batch(consumers, advise)

@@ -12,10 +12,12 @@ from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage import queries, summaries
+from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Registry, Stream
+from services.shared.engine import queries
+from services.shared.engine.operations import GroupStatus, GroupStatuses, StreamSizes, StreamStates
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -30,10 +32,10 @@ class RpcHandlers:
         self._meta = meta
         self._info_builder = info_builder
 
-    def led_totals(self, account_name: str) -> summaries.LedTotals:
+    def led_totals(self, account_name: str) -> messages.LedTotals:
         """Return the totals of an account's streams that this node leads."""
         account = self._registry.find_account(account_name)
-        return summaries.read_led_totals(self._store, account.number) if account else summaries.LedTotals()
+        return messages.LedTotals(self._store.led_totals(account.number) if account else [])
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""
@@ -42,19 +44,21 @@ class RpcHandlers:
             case _ if not streams:
                 return {}
             case messages.GetUsage():
-                sizes = await summaries.fetch_sizes(self._store, list(streams))
+                sizes = await self._store.operate(StreamSizes(list(streams)))
                 return {group: messages.Usage(size, len(streams[group].consumers)) for group, size in sizes.items()}
             case messages.GetInfo(now, versions=False):
                 return await self._describe_each(streams, now)
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC for several groups: {call!r}")
 
-    async def _describe_each(self, streams: dict[int, Stream], now: str) -> dict[int, Any]:
+    async def _describe_each(self, streams: dict[int, Stream], now: str) -> dict[int, StreamInfo]:
         replicated = [group for group, stream in streams.items() if stream.config.num_replicas > 1]
-        statuses = await summaries.fetch_raft_statuses(self._store, replicated)
+        statuses = await self._store.operate(GroupStatuses(replicated)) if replicated else {}
         infos = {}
-        for group, state in (await summaries.fetch_states(self._store, list(streams))).items():
+        for group, state in (await self._store.operate(StreamStates(list(streams)))).items():
             with suppress(ApiError):  # deleted concurrently
-                infos[group] = await self._info_builder.list_entry(streams[group], state, statuses.get(group), now=now)
+                infos[group] = await self._info_builder.stream_info(
+                    streams[group], state, now=now, versions=False, status=statuses.get(group)
+                )
         return infos
 
     async def execute(self, group: int, call: messages.Rpc[Any], data: bytes = b"") -> Any:
@@ -63,22 +67,24 @@ class RpcHandlers:
             case messages.Commit(entry):
                 await self._meta.commit(entry)
                 return messages.Committed(self._meta.machine.applied)
-            case messages.RestoreConsumer(command):
-                return await self._store.execute(group, command)
+            case messages.RestoreConsumer(step):
+                await self._store.execute(group, step.to_command())
+                return None
             case messages.GetTerm():
-                return messages.Term((await self._store.raft_status(group)).term)
+                return messages.Term((await self._store.operate(GroupStatus(group))).term)
         registered = self._registry.by_group.get(group)
         if registered is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         stream = registered[1]
         match call:
             case messages.GetInfo(now, versions):
-                return await self._info_builder.stream_info(stream, now=now, versions=versions)
+                state = (await self._store.query(group, queries.InfoRequest())).state
+                return await self._info_builder.stream_info(stream, state, now=now, versions=versions)
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)
             case messages.GetUsage():
-                state = (await self._store.query(group, queries.Info())).state
-                return messages.Usage(state["bytes"], len(stream.consumers))
+                state = (await self._store.query(group, queries.InfoRequest())).state
+                return messages.Usage(state.bytes, len(stream.consumers))
             case messages.GetConsumers():
                 return messages.ConsumerConfigs(
                     {name: asdict(consumer.config) for name, consumer in stream.consumers.items()}

@@ -6,31 +6,44 @@ A request is one line of JSON, followed by binary data for `LoadMessages`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-import msgspec
-from msgspec import Struct, field
+from msgspec import Raw, Struct, field
 
+from services.jetstream_node.backup.consumers import RestoreStep
 from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import from_json, variant_from_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import Call, Inline, JsonObject
-from services.jetstream_node.storage.commands import LoadResult, RestoreCommand
-from services.shared.engine.stream_events import RequestFailure
+from services.jetstream_node.schema.info import StreamInfo
+from services.shared.engine.commands import LoadResult
+from services.shared.engine.operations import TierUsage
 from services.shared.telemetry.release import STORE_FORMAT_MAX
+from services.shared.wire.go_json.decoding import from_json, variant_from_json
+from services.shared.wire.go_json.fields import Inline, JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
 
 
-class Rpc(Call[T], frozen=True):
-    """A call to the leader of a Raft group."""
+class Rpc(Struct, Generic[T], frozen=True, omit_defaults=True):
+    """A call to the leader of a Raft group, with a result of type `T`."""
 
     is_retryable: ClassVar[bool] = True
     needs_serving: ClassVar[bool] = True
     """False for the calls of a restore, which precede serving clients."""
+
+    @classmethod
+    def result_type(cls) -> type[T]:
+        """Return the type argument of the base class."""
+        result: type[T] = cls.__dict__["__orig_bases__"][0].__args__[0]
+        return result
+
+
+class LedTotals(Struct, frozen=True):
+    """The totals of an account's streams that a node leads."""
+
+    tiers: list[TierUsage] = []
 
 
 class Usage(Struct, frozen=True):
@@ -65,7 +78,7 @@ class Committed(Struct, frozen=True):
     index: int
 
 
-class GetInfo(Rpc[JsonObject], frozen=True, tag="describe"):
+class GetInfo(Rpc[StreamInfo], frozen=True, tag="describe"):
     """Get stream info in API format."""
 
     now: str
@@ -90,7 +103,7 @@ class RestoreConsumer(Rpc[object], frozen=True, tag="order"):
     is_retryable = False
     needs_serving = False
 
-    command: Inline[RestoreCommand]
+    step: Inline[RestoreStep]
 
 
 class LoadMessages(Rpc[LoadResult], frozen=True, tag="restore"):
@@ -127,18 +140,20 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     meta_id: int
 
 
+class RequestFailure(NamedTuple):
+    """The fields of an API error."""
+
+    code: int
+    err_code: int
+    description: str
+
+
 class RpcResponse(Struct, frozen=True, omit_defaults=True):
-    """The envelope of a response. For several groups, `result` is keyed by group."""
+    """The envelope of a response. For several groups, the encoded `result` is keyed by group."""
 
     sender: int = field(default=0, name="by")
-    result: JsonObject | None = field(default=None, name="done")
+    result: Raw = field(default=Raw(b"null"), name="done")
     error: RequestFailure | None = field(default=None, name="refused")
-
-
-class ListResponse(Struct, frozen=True):
-    """An `RpcResponse` with the info of several streams, which stays encoded."""
-
-    entries: dict[int, msgspec.Raw] | None = field(default=None, name="done")
 
 
 def decode_call(call: object) -> Rpc[Any]:
@@ -167,11 +182,21 @@ def _may_be_proposed_by_peer(entry: MetaEntry) -> bool:
     return isinstance(entry, CompleteMove)
 
 
-def decode_responses(responses: Iterable[bytes], kind: type[T]) -> Iterator[T]:
+def decode_responses(responses: Iterable[bytes]) -> Iterator[RpcResponse]:
     """Decode the envelopes of responses. One that is malformed counts as lost."""
     for response in responses:
         try:
-            envelope = decode_json(response, kind)
+            envelope = decode_json(response, RpcResponse)
         except InvalidJsonError:
             continue
         yield envelope
+
+
+def decode_results(responses: Iterable[bytes], kind: type[T]) -> Iterator[T]:
+    """Decode the results in responses. One that is malformed or missing counts as lost."""
+    for response in decode_responses(responses):
+        try:
+            result = decode_json(bytes(response.result), kind)
+        except InvalidJsonError:
+            continue
+        yield result

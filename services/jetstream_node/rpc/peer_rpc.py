@@ -10,34 +10,30 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-import msgspec
+from msgspec import Raw
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.rpc.messages import (
     Commit,
-    GetInfo,
     GetUsage,
-    ListResponse,
+    LedTotals,
     Rpc,
     RpcRequest,
-    RpcResponse,
     decode_responses,
+    decode_results,
 )
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
-from services.jetstream_node.schema.decoding import from_json
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
-from services.jetstream_node.storage.summaries import LedTotals
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import Requester
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
+from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_large_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""
@@ -74,43 +70,28 @@ class PeerRpc:
         request = replace(self._envelope(), group=group, call=call)
         for _ in range(int(TIMEOUT_S / timeout_s)):
             responses = await self._request(request, data, count=1, timeout_s=timeout_s)
-            for response in decode_responses(responses, RpcResponse):
+            for response in decode_responses(responses):
                 if (error := response.error) is not None:
                     raise ApiError(error.err_code, error.description, code=error.code)
-                with suppress(ValueError):
-                    return from_json(response.result, call.result_type())
+                with suppress(InvalidJsonError):
+                    return decode_json(bytes(response.result), call.result_type())
         raise ApiError(ErrorCode.UNAVAILABLE)
 
     async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         """Execute a call on the leader of each group. The result omits the groups without a response."""
         results = await self._server.execute_on_led_groups(groups, call)
-        for response in decode_responses(await self._call_remaining(groups, results, call), RpcResponse):
-            for group, result in (response.result or {}).items():
-                with suppress(ValueError):
-                    results[int(group)] = from_json(result, call.result_type())
+        remaining = [group for group in groups if group not in results]
+        responses = await self._gather(replace(self._envelope(), groups=remaining, call=call)) if remaining else []
+        for by_group in decode_results(responses, dict[int, Raw]):
+            for group, result in by_group.items():
+                with suppress(InvalidJsonError):
+                    results[group] = decode_json(bytes(result), call.result_type())
         return results
-
-    async def fetch_list_entries(self, groups: Collection[int], *, now: str) -> dict[int, JsonObject | msgspec.Raw]:
-        """Like `call_leaders`, for the entries of `STREAM.LIST`. Those of other nodes are not decoded."""
-        call = GetInfo(now, versions=False)
-        local = await self._server.execute_on_led_groups(groups, call)
-        entries: dict[int, JsonObject | msgspec.Raw] = {**local}
-        for response in decode_responses(await self._call_remaining(groups, local, call), ListResponse):
-            entries |= response.entries or {}
-        return entries
-
-    async def _call_remaining(self, groups: Collection[int], done: Collection[int], call: Rpc[T]) -> list[bytes]:
-        remaining = [group for group in groups if group not in done]
-        return await self._gather(replace(self._envelope(), groups=remaining, call=call)) if remaining else []
 
     async def fetch_led_totals(self, account: str) -> list[LedTotals]:
         """Fetch from each reachable peer the totals of the account's streams that it leads."""
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), totals_of=account))
-        totals = []
-        for response in decode_responses(responses, RpcResponse):
-            with suppress(msgspec.ValidationError):
-                totals.append(msgspec.convert(response.result or {}, LedTotals))
-        return totals
+        return list(decode_results(responses, LedTotals))
 
     async def _gather(self, request: RpcRequest) -> list[bytes]:
         return await self._request(
@@ -135,7 +116,7 @@ class PeerRpc:
 
     def _has_pending_peers(self, responses: Sequence[bytes]) -> bool:
         """Return whether any online node has yet to respond."""
-        return not set(self._online_peers()) <= {each.sender for each in decode_responses(responses, RpcResponse)}
+        return not set(self._online_peers()) <= {each.sender for each in decode_responses(responses)}
 
     def _envelope(self) -> RpcRequest:
         return RpcRequest(meta_index=self._meta.machine.applied, sender=self._file.node_id, meta_id=self._file.meta_id)
@@ -153,7 +134,7 @@ class PeerRpc:
         if system is None or count <= 0:
             return []
         # A joining node may learn its meta group ID between retries.
-        body = encode_large_json(to_json(replace(request, meta_id=self._file.meta_id))) + b"\n" + data
+        body = encode_struct(replace(request, meta_id=self._file.meta_id)) + b"\n" + data
         return await self._requester.request(
             system,
             subjects.rpc,

@@ -5,24 +5,22 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final, TypeVar
 
-import msgspec
 import trio
+from msgspec import Raw
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
-from services.jetstream_node.rpc.messages import Rpc, RpcRequest, RpcResponse, decode_peer_call
-from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.rpc.messages import RequestFailure, Rpc, RpcRequest, RpcResponse, decode_peer_call
 from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
-from services.shared.engine.stream_events import RequestFailure
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
-from services.shared.wire.json_text import encode_large_json
+from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 T = TypeVar("T")
@@ -92,10 +90,13 @@ class RpcServer:
                 self._respond(event, response)
 
     def _respond(self, event: Delivery, response: RpcResponse) -> None:
-        self._publisher.publish(event.account, event.reply, encode_large_json(to_json(response)))
+        self._publisher.publish(event.account, event.reply, encode_json(response))
 
     def _report_totals(self, account: str) -> RpcResponse:
-        return RpcResponse(self._leaders.local_id, msgspec.to_builtins(self._handlers.led_totals(account)))
+        return self._succeed(self._handlers.led_totals(account))
+
+    def _succeed(self, result: object) -> RpcResponse:
+        return RpcResponse(self._leaders.local_id, Raw(encode_json(result)))
 
     async def _dispatch(self, request: RpcRequest, data: bytes) -> RpcResponse | None:
         local_id = self._leaders.local_id
@@ -105,12 +106,9 @@ class RpcServer:
         if request.totals_of is not None:
             return self._report_totals(request.totals_of)
         if request.groups is not None:
-            results = await self.execute_on_led_groups(request.groups, decode_peer_call(request.call))
-            return RpcResponse(local_id, {str(group): to_json(result) for group, result in results.items()})
+            return self._succeed(await self.execute_on_led_groups(request.groups, decode_peer_call(request.call)))
         if request.group is not None and await self.leads(request.group):
-            return RpcResponse(
-                local_id, to_json(await self.execute(request.group, decode_peer_call(request.call), data))
-            )
+            return self._succeed(await self.execute(request.group, decode_peer_call(request.call), data))
         return None
 
     async def leads(self, group: int) -> bool:

@@ -6,13 +6,13 @@ import re
 from collections.abc import Mapping
 from typing import Final, TypeVar
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
+from services.shared.wire.go_json.encoding import encode_struct
 
 ConfigT = TypeVar("ConfigT", StreamConfig, ConsumerConfig)
 
@@ -27,12 +27,11 @@ METADATA_BYTES_MAX: Final = 131_072
 _INVALID_NAME_CHARS: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
 
 
-def render_config(config: ConfigT, *, versions: bool = False) -> JsonObject:
-    """Render a configuration for a response. With `versions`, add the server version and API level to its metadata."""
+def encode_config(config: ConfigT, *, versions: bool = False) -> Raw:
+    """Encode a configuration for a response. With `versions`, add the server version and API level to its metadata."""
     if versions:
         config = replace(config, metadata=dict(sorted((config.metadata | _VERSIONS).items())))
-    rendered: JsonObject = to_json(config)
-    return rendered
+    return Raw(encode_struct(config))
 
 
 def with_api_level(config: ConfigT, level: int) -> ConfigT:

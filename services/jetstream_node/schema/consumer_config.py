@@ -6,7 +6,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.fields import Always, Choice, Duration, Time, Uint64
+from services.shared.wire.go_json.fields import Always, Choice, Duration, Time, Uint64
 
 DeliverPolicy: TypeAlias = Literal["all", "last", "new", "by_start_sequence", "by_start_time", "last_per_subject"]
 PriorityPolicy: TypeAlias = Literal["", "overflow", "pinned_client", "prioritized"]

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.schema.fields import JsonObject
+from msgspec import Struct
+
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
+
+
+class ErrorInfo(Struct, frozen=True):
+    code: int
+    err_code: int
+    description: str
 
 
 class ApiError(Exception):
@@ -25,9 +32,10 @@ class ApiError(Exception):
         self.description = description or default_text
         super().__init__(self.description)
 
-    def to_json(self) -> JsonObject:
-        """Return the `error` object of a response."""
-        return {"code": self.code, "err_code": self.err_code, "description": self.description}
+    @property
+    def info(self) -> ErrorInfo:
+        """The `error` object of a response."""
+        return ErrorInfo(self.code, self.err_code, self.description)
 
 
 def invalid_json(text: str) -> ApiError:

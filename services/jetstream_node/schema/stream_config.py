@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Struct, field
 
-from services.jetstream_node.schema.fields import Always, Choice, Duration, GoType, Int32, Int64, Time, Uint64, Verbatim
+from services.shared.wire.go_json.fields import Always, Choice, Duration, GoType, Int32, Int64, Time, Uint64, Verbatim
 
 
 class SubjectTransformConfig(Verbatim, frozen=True):

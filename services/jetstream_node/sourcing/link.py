@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 from typing import Final
 
 import trio
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.decoding import decode_source
+from services.jetstream_node.schema.errors import ApiError, ErrorInfo, as_api_error
+from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
 from services.jetstream_node.sourcing.divergence import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
 from services.jetstream_node.sourcing.pacing import Pacer
-from services.jetstream_node.storage import commands, queries
-from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.sources import canonicalize, format_label
-from services.shared.engine.streams import GROUP_BITS, SOURCED
+from services.jetstream_node.streams.sources import format_label
+from services.shared.engine import commands, queries
+from services.shared.engine.documents import SourceJson
+from services.shared.engine.messages import KIND_BITS, SOURCED, Subscription
+from services.shared.engine.queries import SourceView
 from services.shared.telemetry.log import Logger
+from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
 REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
@@ -55,7 +56,7 @@ class Link:
         self.pacer: Final = pacer
         self._log = log
         self._group = origin.stream.group
-        self._error: JsonObject | None = None
+        self._error: ErrorInfo | None = None
         self._logged = ""
         self._stall_timeout_s = STALL_TIMEOUT_S
         self._difference: ApiError | None = None
@@ -76,7 +77,7 @@ class Link:
     @property
     def may_own_durable(self) -> bool:
         """Whether the origin may keep a consumer for this link until it is deleted."""
-        is_missing = self._error is not None and self._error["err_code"] == ErrorCode.STREAM_NOT_FOUND
+        is_missing = self._error is not None and self._error.err_code == ErrorCode.STREAM_NOT_FOUND
         is_known = self.connected.is_set() or is_missing
         return not self.origin.source.consumer.name and (self._has_durable or not is_known)
 
@@ -105,21 +106,25 @@ class Link:
             f"JetStream: stream '{origin.account.name} > {origin.stream.name}', origin '{origin.source.name}': {text}"
         )
 
-    def build_info(self, states: Sequence[SourceView]) -> JsonObject:
-        """Build this link's entry in stream info."""
-        state, encoded = self._find(states) or SourceView(), to_json(canonicalize(self.origin.source))
-        difference = self._difference or describe_difference(state.identity)
-        error = self._error or state.error or (difference.to_json() if difference else None)
-        if self.origin.is_mirror and not (error or self.connected.is_set()):
-            encoded.pop("filter_subject", None)  # nats-server reports it once it has asked for the consumer
-        return {
-            "name": self.origin.source.name,
-            "lag": state.lag,
-            **({"seq": state.seq} if state.seq and not self.origin.is_mirror else {}),
-            "active": state.active,
-            **{key: encoded[key] for key in ("external", "filter_subject", "subject_transforms") if key in encoded},
-            **({"error": error} if error else {}),
-        }
+    def build_info(self, state: SourceView | None) -> SourceInfo:
+        """Build this link's entry in stream info. `state` is None until the stream worker knows the source."""
+        source, error = self.origin.source, self._error
+        if error is None and state is not None and state.error is not None:
+            error = ErrorInfo(*astuple(state.error))
+        if error is None and (difference := self._difference or describe_difference(state.identity if state else "")):
+            error = difference.info
+        # nats-server reports a mirror's filter once it has asked for the consumer.
+        has_filter = not self.origin.is_mirror or error is not None or self.connected.is_set()
+        return SourceInfo(
+            name=source.name,
+            lag=state.lag if state else 0,
+            seq=state.seq if state and not self.origin.is_mirror else 0,
+            active=state.active if state else -1,
+            external=ExternalInfo(source.external.api, source.external.deliver) if source.is_external else None,
+            filter_subject=source.filter_subject if has_filter else "",
+            subject_transforms=[TransformInfo(each.src, each.dest) for each in source.subject_transforms],
+            error=error,
+        )
 
     async def run(self, enabled: trio.Event) -> None:
         """Connect once `enabled` is set, and stay connected until cancelled."""
@@ -134,7 +139,7 @@ class Link:
                     marker = await self._follow_history(consumer)
                 except Exception as failure:
                     error = as_api_error(failure, self._log, "a mirror or source")
-                    self._error = error.to_json()
+                    self._error = error.info
                     self.warn(f"cannot set up the consumer: {error.description!r}")
                     # A long pause could miss every moment at which an unreliable link is up.
                     is_transient = error.err_code in _TRANSIENT or isinstance(failure, NoResponseError)
@@ -209,7 +214,7 @@ class Link:
             takes_acks=consumer.takes_acks,
         )
         await self._store.execute(self._group, attach)
-        subscriptions = [(self.origin.account.number, consumer.deliver, "", self._group << GROUP_BITS | SOURCED)]
+        subscriptions = [Subscription(self.origin.account.number, consumer.deliver, self._group << KIND_BITS | SOURCED)]
         self._store.subscribe(subscriptions)
         try:
             self._error = None
@@ -226,16 +231,14 @@ class Link:
                     self._stall_timeout_s = (
                         STALL_TIMEOUT_S if has_delivered else min(2 * timeout_s, STALL_TIMEOUT_MAX_S)
                     )
-                    return str(state.error["description"]) if state.error else ""
+                    return state.error.description if state.error else ""
         finally:
             self._store.unsubscribe(subscriptions)
 
-    def _find(self, states: Sequence[SourceView]) -> SourceView | None:
-        return next((state for state in states if state.config == self.origin.source), None)
-
     async def _query_state(self) -> SourceView:
-        query = queries.Sources(like=self.origin.source)
-        state = self._find((await self._store.query(self._group, query)).sources)
+        source = self.origin.source
+        states = await self._store.query(self._group, queries.Sources(SourceJson(encode_struct(source))))
+        state = next((state for state in states if decode_source(state.config) == source), None)
         if state is None:
             raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")
         return state

@@ -7,7 +7,6 @@ creates the consumer, recreates it after a sequence gap or a stall, and deletes 
 from __future__ import annotations
 
 import itertools
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
@@ -15,20 +14,21 @@ from typing import Final
 import trio
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import as_api_error
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.info import Origins, SourceInfo
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.consumer_request import format_consumer_name
 from services.jetstream_node.sourcing.divergence import HistoryChange
 from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
 from services.jetstream_node.sourcing.origin_client import OriginClient
 from services.jetstream_node.sourcing.pacing import Pacer
-from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.transport.requester import Requester
+from services.shared.engine import queries
 from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.log import Logger
 
@@ -124,19 +124,22 @@ class SourceLinks:
         if link := self._links.get(group, {}).get(number):
             link.warn("skipping messages that have reached the hop limit; remove the cycle of sources")
 
-    async def build_info(self, stream: Stream) -> JsonObject:
-        """Return the `mirror` or `sources` field of stream info."""
+    async def build_info(self, stream: Stream) -> Origins:
+        """Describe a stream's mirror or sources."""
         links = list(self._links.get(stream.group, {}).values())
         if not links:
-            return {}
-        states = defaultdict[SourceKey, list[queries.SourceView]](list)
-        for state in (await self._store.query(stream.group, queries.Sources())).sources:
-            states[build_key(state.config)].append(state)
-        infos: list[JsonObject] = []
+            return Origins()
+        states: dict[SourceKey, queries.SourceView] = {}
         await for_each_batch(
-            links, lambda batch: infos.extend(link.build_info(states[build_key(link.origin.source)]) for link in batch)
+            await self._store.query(stream.group, queries.Sources()),
+            lambda batch: states.update((build_key(decode_source(state.config)), state) for state in batch),
         )
-        return {"mirror": infos[0]} if links[0].origin.is_mirror else {"sources": infos}
+        infos: list[SourceInfo] = []
+        await for_each_batch(
+            links,
+            lambda batch: infos.extend(link.build_info(states.get(build_key(link.origin.source))) for link in batch),
+        )
+        return Origins(mirror=infos[0]) if links[0].origin.is_mirror else Origins(sources=infos)
 
     async def _start_each(self, run: Callable[[Link], Awaitable[None]], links: Sequence[Link]) -> None:
         def start_batch(batch: Sequence[Link]) -> None:

@@ -17,10 +17,10 @@ from services.jetstream_node.sourcing.consumer_request import (
 )
 from services.jetstream_node.sourcing.divergence import mark_mirror
 from services.jetstream_node.sourcing.identity import build_identity_header, parse_identity
-from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.transport.requester import Requester, generate_token
+from services.shared.engine.queries import SourceView
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -111,7 +111,7 @@ class OriginClient:
                 elif not self._in_memory and error.description == _STORAGE_DIFFERS:
                     self._in_memory = True
                 elif progress.identity and error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH:
-                    progress = SourceView()
+                    progress = replace(progress, seq=0, message_seq=0, message_time=0, identity="")
                 else:
                     raise
 

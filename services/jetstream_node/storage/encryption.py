@@ -9,12 +9,13 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.engine.operations import DataKey
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.telemetry.redaction import repr_without
 
@@ -43,14 +44,6 @@ class FileKey(Struct, frozen=True, kw_only=True):
     is_authenticated: bool = False
 
     __repr__ = repr_without("secret")
-
-
-class EngineKey(NamedTuple):
-    """A data key as passed to the engine, whose cipher names also tell whether it is authenticated."""
-
-    id: int
-    cipher: str
-    secret: bytes
 
 
 class _KeyRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -84,11 +77,10 @@ class FileKeys:
     def __init__(self, keys: tuple[FileKey, ...] = ()) -> None:
         self.keys = keys
 
-    def for_engine(self) -> list[EngineKey]:
+    def for_engine(self) -> list[DataKey]:
         """Return the keys with the engine's names for their ciphers."""
         return [
-            EngineKey(key.id, _AEADS[key.cipher] if key.is_authenticated else key.cipher, key.secret)
-            for key in self.keys
+            DataKey(key.id, _AEADS[key.cipher] if key.is_authenticated else key.cipher, key.secret) for key in self.keys
         ]
 
     def encrypt(self, text: str) -> str:

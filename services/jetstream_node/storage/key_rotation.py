@@ -9,7 +9,7 @@ from services.jetstream_node.storage.encryption import AUTHENTICATED_FORMAT, Fil
 from services.jetstream_node.storage.kept_files import KeptFiles, read_copy
 from services.jetstream_node.storage.key_files import FILES
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.shared.engine.operations import NewKey, SetKeys
+from services.shared.engine.operations import SetKeys
 from services.shared.telemetry.log import Logger
 
 
@@ -82,8 +82,7 @@ class KeyRotation:
         for name in FILES:
             self._files.write(name, contents)
         self._keys.keys = keys
-        update = [NewKey(key.id, key.cipher, list(key.secret)) for key in self._keys.for_engine()]
-        self._store.operate_nowait(SetKeys(update))
+        self._store.operate_nowait(SetKeys(self._keys.for_engine()))
 
     def _warn(self, problem: str) -> None:
         if problem != self._problem:

@@ -5,45 +5,51 @@ from __future__ import annotations
 import itertools
 import json
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, assert_never
+from typing import Final, Protocol, TypeVar, assert_never, cast
 
-import msgspec
 import trio
 
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.schema.decoding import from_json
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.commands import Command
-from services.jetstream_node.storage.queries import Query, RaftStatus
-from services.jetstream_node.streams.advisories import Notification
+from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
-from services.jetstream_node.streams.staging import engine_config
-from services.jetstream_node.streams.subjects import Subscription, short_hash
-from services.shared.engine.operations import Incident, Operation
+from services.jetstream_node.streams.staging import encode_engine_config
+from services.jetstream_node.streams.subjects import short_hash
+from services.shared.engine import operations
+from services.shared.engine.commands import Command
+from services.shared.engine.messages import Subscription
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import (
+    MetaStored,
+    Operation,
+    ProposeMeta,
+    StreamSetup,
+    TierUsage,
+)
+from services.shared.engine.queries import Query
 from services.shared.engine.stream_events import (
-    ArchiveChunk,
+    Incident,
     IncidentReported,
     MembershipChanged,
     MetaEntryCommitted,
     MetaSnapshotReceived,
+    Notification,
     RequestCompleted,
-    RequestFailure,
+    RequestFailed,
     RoleChanged,
+    RoleName,
     StorageWarning,
     StreamEvent,
-    StreamNotification,
+    StreamNotified,
     WalStatusChanged,
 )
-from services.shared.engine.streams import StreamIdentity, StreamWorker
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
+from services.shared.wire.go_json.encoding import to_json
 
 EVENTS_MAX: Final = 512
-_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
 
 T = TypeVar("T")
 
@@ -57,7 +63,7 @@ class WorkerListener(Protocol):
     def on_meta_snapshot(self, index: int, state: str) -> None:
         """Install a snapshot of the meta state at `index`, sent because this node fell behind."""
 
-    def on_role_change(self, group: int, role: str, leader: int, term: int) -> None:
+    def on_role_change(self, group: int, role: RoleName, leader: int, term: int) -> None:
         """Handle a change of a group's leader or of this node's Raft role."""
 
     def on_membership_change(self, group: int, change_index: int) -> None:
@@ -70,28 +76,11 @@ class WorkerListener(Protocol):
 class _Waiter:
     """A future for one response."""
 
-    __slots__ = ("_event", "_outcome")
+    __slots__ = ("done", "outcome")
 
     def __init__(self) -> None:
-        self._event = trio.Event()
-        self._outcome: Any = None
-
-    def resolve(self, outcome: Any) -> None:
-        self._outcome = outcome
-        self._event.set()
-
-    async def result(self) -> Any:
-        await self._event.wait()
-        if isinstance(self._outcome, ApiError):
-            raise self._outcome
-        return self._outcome
-
-
-def _encode(value: object) -> str:
-    try:
-        return msgspec.json.encode(value).decode()
-    except UnicodeEncodeError:  # a lone surrogate, which only an escape can represent
-        return json.dumps(value)
+        self.done = trio.Event()
+        self.outcome: object = None
 
 
 class WorkerClient:
@@ -137,16 +126,13 @@ class WorkerClient:
         self, event: StreamEvent, listener: WorkerListener, notify: Callable[[int, Notification], None]
     ) -> None:
         match event:
-            case RequestCompleted(request_id, failure=RequestFailure() as failure):
-                self._resolve(request_id, ApiError(failure.err_code, failure.description, code=failure.code))
-            case RequestCompleted(request_id, response):
-                assert response is not None, "a successful request has a response"
-                self._resolve(request_id, response)
-            case ArchiveChunk(request_id, next_seq, data):
-                self._resolve(request_id, (next_seq, data))
-            case StreamNotification(group, text):
+            case RequestCompleted(request_id, reply):
+                self._resolve(request_id, reply)
+            case RequestFailed(request_id, error):
+                self._resolve(request_id, ApiError(error.err_code, error.description, code=error.code))
+            case StreamNotified(group, notification):
                 with Boundary(self._log, "a stream notification"):
-                    notify(group, msgspec.json.decode(text, type=Notification))
+                    notify(group, notification)
             case MetaEntryCommitted(index, data):
                 entry = json.loads(data)
                 proposer = entry.pop("by", [0, 0])
@@ -159,8 +145,8 @@ class WorkerClient:
                 listener.on_role_change(group, role, leader, term)
             case MembershipChanged(group, change_index, _):
                 listener.on_membership_change(group, change_index)
-            case IncidentReported(group, text):
-                listener.on_incident(group, msgspec.json.decode(text, type=Incident))
+            case IncidentReported(group, incident):
+                listener.on_incident(group, incident)
             case StorageWarning(text):
                 self._log.warn(f"JetStream: {text}")
             case WalStatusChanged(text):
@@ -172,39 +158,52 @@ class WorkerClient:
             case _:
                 assert_never(event)
 
-    def _resolve(self, request_id: int, outcome: Any) -> None:
-        waiter = self._pending.pop(request_id, None)
-        if waiter is not None:
-            waiter.resolve(outcome)
+    def _resolve(self, request_id: int, outcome: object) -> None:
+        if (waiter := self._pending.pop(request_id, None)) is not None:
+            waiter.outcome = outcome
+            waiter.done.set()
 
-    async def _request(self, send: Callable[[int], None]) -> Any:
+    async def _request(self, send: Callable[[int], None], *, is_deferred: bool = False) -> object:
         request_id = next(self._request_ids)
         waiter = self._pending[request_id] = _Waiter()
-        send(request_id)
-        return await waiter.result()
 
-    async def propose(self, entry: MetaEntry) -> Any:
+        def submit() -> None:
+            try:
+                send(request_id)
+            except (ValueError, OverflowError) as error:  # The engine's types cannot hold one of the values.
+                self._resolve(request_id, invalid_json(str(error)))
+
+        if is_deferred:
+            self._defer(submit)
+        else:
+            submit()
+        await waiter.done.wait()
+        if isinstance(waiter.outcome, ApiError):
+            raise waiter.outcome
+        return waiter.outcome
+
+    async def propose(self, entry: MetaEntry) -> AssignmentChange | None:
         """Propose a meta entry and return the result of applying it.
 
         Raise ApiError if this node is not the meta leader.
         """
 
         def send(request_id: int) -> None:
-            data = _encode({**to_json(entry), "by": [self.incarnation, request_id]}).encode()
-            self._defer(partial(self._worker.propose, data, request_id))
+            data = json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}, separators=(",", ":"))
+            self._worker.operate(ProposeMeta(data.encode()), request_id)
 
-        return await self._request(send)
+        return cast("AssignmentChange | None", await self._request(send, is_deferred=True))
 
     def report_checkpoint(self, index: int, state: str) -> None:
         """Notify the worker that `state` is on disk and covers all meta entries up to `index`."""
-        self._worker.meta_stored(index, state.encode())
+        self._worker.operate(MetaStored(index, state.encode()))
 
     async def open(self, assignment: StreamAssignment) -> None:
-        identity = StreamIdentity(
+        setup = StreamSetup(
             name=assignment.config.name,
             account=self._account_id_of(assignment.account),
             group=assignment.group,
-            origin=self.incarnation,
+            process_id=self.incarnation,
             domain=self._domain,
             system_account=self._dead_letters.system,
             dead_letter_prefix=self._dead_letters.prefix(assignment.account),
@@ -212,78 +211,37 @@ class WorkerClient:
             seed=random.getrandbits(63),
             payload_bytes_max=self._payload_bytes_max,
         )
-        config = _encode(to_json(engine_config(assignment.config)))
-        await self._request(
-            lambda request_id: self._worker.open_stream(
-                identity, config, request_id, initial_voters=assignment.initial_voters, nodes=assignment.hosts
-            )
-        )
-
-    async def remove(self, group: int) -> None:
-        await self._request(lambda request_id: self._worker.remove_stream(group, request_id))
+        voters = [operations.PeerId(*voter) for voter in assignment.initial_voters]
+        placement = operations.Placement(voters, assignment.hosts)
+        await self.operate(operations.OpenStream(setup, encode_engine_config(assignment.config), placement))
 
     async def execute(self, group: int, command: Command[T]) -> T:
-        text = _encode(to_json(command))
-        response = await self._request(
-            lambda request_id: self._defer(partial(self._worker.command, group, text, request_id))
-        )
-        return from_json(msgspec.json.decode(response), command.result_type())
+        return cast("T", await self._request(partial(self._worker.command, group, command), is_deferred=True))
 
     async def query(self, group: int, query: Query[T]) -> T:
-        text = _encode(to_json(query))
-        response = await self._request(lambda request_id: self._worker.query(group, text, request_id))
-        return from_json(msgspec.json.decode(response), query.result_type())
+        return cast("T", await self._request(partial(self._worker.query, group, query)))
 
-    async def operate(self, operation: Operation) -> Mapping[str, Any]:
-        return await self.summarize(operation, _OBJECT)
+    async def operate(self, operation: Operation[T]) -> T:
+        return cast("T", await self._request(partial(self._worker.operate, operation)))
 
-    async def summarize(self, operation: Operation, decoder: msgspec.json.Decoder[T]) -> T:
-        return decoder.decode(await self._request(lambda request_id: self._worker.operate(operation, request_id)))
+    def operate_nowait(self, operation: Operation[None]) -> None:
+        self._worker.operate(operation)
 
-    def led_totals(self, account: int) -> str:
+    def led_totals(self, account: int) -> list[TierUsage]:
         return self._worker.led_totals(account)
 
     def stalled_s(self) -> float:
         """Return for how long a slow or hung disk has been delaying the worker."""
-        return self._worker.stalled_s()
-
-    def operate_nowait(self, operation: Operation) -> None:
-        self._worker.operate(operation)
-
-    async def raft_status(self, group: int) -> RaftStatus:
-        response = await self._request(lambda request_id: self._worker.group_status(group, request_id))
-        return msgspec.json.decode(response, type=RaftStatus)
-
-    async def confirm_leadership(self, group: int) -> None:
-        await self._request(lambda request_id: self._worker.confirm_leadership(group, request_id))
-
-    def change_members(self, group: int, change_index: int, nodes: Sequence[int]) -> None:
-        self._worker.change_members(group, change_index, nodes)
-
-    def transfer(self, group: int, transferee: int) -> None:
-        self._worker.transfer_leadership(group, transferee)
-
-    async def archive(self, group: int, first: int, last: int, *, max_bytes: int) -> tuple[int, bytes]:
-        chunk: tuple[int, bytes] = await self._request(
-            lambda request_id: self._worker.archive(
-                group, first=first, last=last, at_most=max_bytes, request_id=request_id
-            )
-        )
-        return chunk
-
-    async def restore(self, group: int, entries: bytes) -> int:
-        response = await self._request(lambda request_id: self._worker.restore(group, entries, request_id))
-        consumed: int = _OBJECT.decode(response)["taken"]
-        return consumed
+        return self._worker.stalled_ns() / 1e9
 
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
         self._worker.subscribe(subscriptions)
 
     def withdraw_interest(self, subscriptions: Sequence[Subscription]) -> None:
-        self._worker.drain([(account, subject, tag) for account, subject, _, tag in subscriptions])
+        self._worker.unsubscribe(subscriptions, drain=True)
 
     def unsubscribe(self, subscriptions: Sequence[Subscription]) -> None:
-        self._worker.unsubscribe([(account, subject, tag) for account, subject, _, tag in subscriptions])
+        self._worker.unsubscribe(subscriptions)
 
     def watch(self, account: int, subject: str, queue: str, watch: int) -> None:
         self._worker.watch_interest(account, subject, queue, watch)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import sys
 from collections.abc import Iterator
@@ -12,17 +11,20 @@ from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import quote
 
+import msgspec
+
 from services.jetstream_node.backup.archive import END
 from services.jetstream_node.backup.consumers import encode_archive_head
-from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
 from services.shared.config.errors import ConfigError
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.syntax.parser import parse
-from services.shared.engine.layers import S2Session
+from services.shared.engine.native import S2Session
 from services.shared.files.directory_lock import DirectoryLockedError
 from services.shared.process.command_line import ProgressBar, add_json_option, command_parser, format_epilog, print_json
+from services.shared.wire.json_text import encode_json
 
 KEY_VARIABLE: Final = "JS_KEY"
 EXIT_DAMAGED: Final = 1
@@ -127,23 +129,23 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report:
         info = store.info()
         label, state = _printable(f"{replica.account or '?'} > {info.config.name}"), info.state
         print(
-            f"[{number}/{len(replicas)}] {label}: {state['messages']} messages "
-            f"({state['first_seq']} to {state['last_seq']}), "
-            f"{state['bytes']} bytes, {state['consumer_count']} consumers, in {replica.path}",
+            f"[{number}/{len(replicas)}] {label}: {state.messages} messages "
+            f"({state.first_seq} to {state.last_seq}), "
+            f"{state.bytes} bytes, {state.consumer_count} consumers, in {replica.path}",
             flush=True,
         )
         report["streams"].append(
             StreamSummary(
                 account=replica.account,
                 stream=info.config.name,
-                messages=state["messages"],
-                bytes=state["bytes"],
-                first_seq=state["first_seq"],
-                last_seq=state["last_seq"],
+                messages=state.messages,
+                bytes=state.bytes,
+                first_seq=state.first_seq,
+                last_seq=state.last_seq,
             )
         )
-        if lost := state.get("lost"):
-            print(f"  {len(lost['msgs'])} message(s) were declared lost, from sequence {lost['msgs'][0]}")
+        if lost := state.lost:
+            print(f"  {len(lost.msgs)} message(s) were declared lost, from sequence {lost.msgs[0]}")
         if arguments.command == "export":
             _export(store, replica, arguments.target)
         elif arguments.command == "verify":
@@ -165,7 +167,7 @@ def _report(label: str, findings: list[str]) -> list[str]:
 def _read(store: StoreReader) -> Iterator[bytes]:
     """Yield the messages of the open replica, printing progress to stderr."""
     info = store.info()
-    first, last = info.state["first_seq"], info.state["last_seq"]
+    first, last = info.state.first_seq, info.state.last_seq
     with ProgressBar(_printable(info.config.name), total=last - first) as bar:
         for chunk in store.read_chunks():
             bar.update((chunk.next_seq or last) - first)
@@ -186,6 +188,6 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.
-    metadata = {"config": render_config(info.config), "state": info.state}
-    (directory / "backup.json").write_text(json.dumps(metadata, indent=2), encoding="utf-8")
+    metadata = encode_json({"config": encode_config(info.config), "state": info.state})
+    (directory / "backup.json").write_bytes(msgspec.json.format(metadata))
     print(f"  exported to {directory}")

@@ -7,17 +7,13 @@ import json
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Final
+from typing import Final, TypeVar, cast
 
 from msgspec import Struct
 
 from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.decoding import from_json
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES
@@ -25,9 +21,15 @@ from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import FILE as NODE_FILE
 from services.jetstream_node.storage.node_file import inspect_node_file
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.offline import OfflineStore
+from services.shared.engine import queries
+from services.shared.engine.native import OfflineStore
+from services.shared.engine.operations import ArchiveChunk
+from services.shared.engine.queries import StreamState
 from services.shared.files.atomic_write import CorruptFileError, read_checksummed
 from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
+from services.shared.wire.go_json.decoding import from_json
+
+T = TypeVar("T")
 
 CHUNK_BYTES: Final = 1 << 20
 
@@ -43,17 +45,10 @@ class StoredReplica(Struct, frozen=True, kw_only=True):
 
 
 class StoredStream(Struct, frozen=True):
-    """A replica's own configuration, and its state in API format."""
+    """A replica's own configuration, and its state."""
 
     config: StreamConfig
-    state: JsonObject
-
-
-class Chunk(Struct, frozen=True):
-    """Messages in archive encoding, and the next sequence to read (0 at the end)."""
-
-    next_seq: int
-    data: bytes
+    state: StreamState
 
 
 class StoreReader:
@@ -70,7 +65,7 @@ class StoreReader:
             self._machine = read_meta_state(directory, keys)
         except CorruptFileError:  # among the problems
             self._machine = MetaStateMachine()
-        for index, data in self._store.meta_entries(self._machine.applied):
+        for index, data in self._store.meta_entries(self._machine.applied).items():
             self._machine.apply(index, decode_entry(json.loads(data)))
 
     def _read_keys(self, settings: JetStreamOptions) -> FileKeys:
@@ -124,23 +119,24 @@ class StoreReader:
 
     def info(self) -> StoredStream:
         """Return the configuration and state of the open replica."""
-        return from_json(self._query(queries.Info()), StoredStream)
+        config = from_json(json.loads(self._query(queries.Config())), StreamConfig)
+        return StoredStream(config, self._query(queries.InfoRequest()).state)
 
     def consumers(self) -> list[queries.ConsumerBackup]:
         """Return the consumers of the open replica."""
-        return from_json(self._query(queries.ConsumerStates()), queries.ConsumerBackups).consumers
+        return self._query(queries.ConsumerStates())
 
-    def _query(self, query: queries.Query[Any]) -> object:
-        return json.loads(self._store.query(json.dumps(to_json(query))))
+    def _query(self, query: queries.Query[T]) -> T:
+        return cast("T", self._store.query(query))
 
-    def read_chunks(self) -> Iterator[Chunk]:
+    def read_chunks(self) -> Iterator[ArchiveChunk]:
         """Yield all messages of the open replica, verifying checksums.
 
         Damaged messages are left out and recorded as findings. An error of the operating system is raised.
         """
-        chunk = Chunk(1, b"")
+        chunk = ArchiveChunk(1, b"")
         while chunk.next_seq:
-            yield (chunk := Chunk(*self._store.archive(chunk.next_seq, CHUNK_BYTES)))
+            yield (chunk := self._store.archive(chunk.next_seq, CHUNK_BYTES))
 
 
 @contextmanager

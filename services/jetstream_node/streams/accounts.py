@@ -9,7 +9,8 @@ from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.streams import StreamWorker
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import SetLimits, StorageLimits
 from services.shared.telemetry.log import Logger
 
 
@@ -28,11 +29,17 @@ def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> N
     """Pass the storage limits to the stream worker, which enforces them on each publish."""
     for account in accounts:
         if (limits := account.limits) is not None:
-            worker.set_limits(account.number, memory_bytes=limits.max_memory_bytes, file_bytes=limits.max_file_bytes)
+            worker.operate(limit_storage(account.number, limits.max_memory_bytes, limits.max_file_bytes))
             for tier in range(1, REPLICAS_MAX + 1):
                 allowed = account.limits_for(tier)
                 memory_bytes, file_bytes = (allowed.max_memory_bytes, allowed.max_file_bytes) if allowed else (0, 0)
-                worker.set_limits(account.number, memory_bytes=memory_bytes, file_bytes=file_bytes, tier=tier)
+                worker.operate(limit_storage(account.number, memory_bytes, file_bytes, tier=tier))
+
+
+def limit_storage(account: int | None, memory_bytes: int, file_bytes: int, *, tier: int = 0) -> SetLimits:
+    """Build the operation that limits an account, or the node if `account` is None. A negative limit means none."""
+    memory, file = (None if limit < 0 else limit for limit in (memory_bytes, file_bytes))
+    return SetLimits(account, StorageLimits(memory, file, tier))
 
 
 class ClusterTrafficWarning:

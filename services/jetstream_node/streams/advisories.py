@@ -3,35 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
-from msgspec import Struct, field, to_builtins
+from msgspec import Struct
 
+from services.jetstream_node.schema.info import ClusterInfo
 from services.jetstream_node.streams.subjects import short_hash
-from services.shared.engine.operations import SequenceRange
-from services.shared.wire.json_text import encode_large_json
+from services.shared.engine.commands import SequenceRange
+from services.shared.engine.stream_events import Notification
+from services.shared.system.jetstream_status import MetaClusterInfo, PeerInfo
+from services.shared.wire.json_text import encode_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
 _METRIC: Final = "$JS.EVENT.METRIC"
 _TYPE: Final = "io.nats.jetstream"
-
-
-class Notification(Struct, frozen=True):
-    """An event in a stream or consumer, reported by the stream worker. `kind` determines which fields are set."""
-
-    kind: str = field(name="what")
-    consumer: str = ""
-    source: int = 0
-    target: str = ""
-    consumer_seq: int = 0
-    stream_seq: int = 0
-    deliveries: int = 0
-    ack_time: int = 0
-    reason: str | None = None
-    group: str = ""
-    pinned_id: str = ""
-    batch: str = ""
-    pause_until: str = ""
 
 
 class ClientInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -62,7 +47,7 @@ class Advisory(Struct, frozen=True, kw_only=True):
 
     subject: str
     kind: str
-    payload: Mapping[str, Any]
+    payload: Mapping[str, object]
     family: str = "advisory"
     account: str = ""
 
@@ -70,7 +55,7 @@ class Advisory(Struct, frozen=True, kw_only=True):
         """Encode the advisory as JSON."""
         head = {"type": f"{_TYPE}.{self.family}.v1.{self.kind}", "id": advisory_id, "timestamp": timestamp}
         head |= {"account": self.account} if in_system else {}
-        return encode_large_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
+        return encode_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
 
 
 def stream_action(stream: str, action: str) -> Advisory:
@@ -83,9 +68,9 @@ def stream_action(stream: str, action: str) -> Advisory:
     )
 
 
-def leader_changed(account: str, stream: str, cluster: Mapping[str, Any], *, consumer: str = "") -> Advisory:
+def leader_changed(account: str, stream: str, cluster: ClusterInfo, *, consumer: str = "") -> Advisory:
     """Build a `LEADER_ELECTED` advisory for a stream or consumer, or `QUORUM_LOST` if `cluster` has no leader."""
-    elected = {"leader": cluster["leader"]} if "leader" in cluster else {}
+    elected = {"leader": cluster.leader} if cluster.leader else {}
     event, kind = ("LEADER_ELECTED", "leader_elected") if elected else ("QUORUM_LOST", "quorum_lost")
     asset, name = ("consumer", f"{stream}.{consumer}") if consumer else ("stream", stream)
     details = {"stream": stream, **({"consumer": consumer} if consumer else {}), **elected}
@@ -97,12 +82,12 @@ def leader_changed(account: str, stream: str, cluster: Mapping[str, Any], *, con
     )
 
 
-def domain_leader_elected(cluster: Mapping[str, Any]) -> Advisory:
+def domain_leader_elected(cluster: MetaClusterInfo) -> Advisory:
     """Build the advisory for a new meta leader. `cluster` is the `meta_cluster` object of `/jsz`."""
     return Advisory(
         subject=f"{_PREFIX}.DOMAIN.LEADER_ELECTED",
         kind="domain_leader_elected",
-        payload={"leader": cluster["peer"], "replicas": _list_peers(cluster), "cluster": cluster["name"]},
+        payload={"leader": cluster.peer, "replicas": _list_peers(cluster), "cluster": cluster.name},
     )
 
 
@@ -138,20 +123,20 @@ def meta_rescue(payload: Mapping[str, str | int]) -> Advisory:
     return Advisory(subject=f"{_PREFIX}.SERVER.META_RESCUE", kind="meta_rescue", payload=payload)
 
 
-def _list_peers(cluster: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def _list_peers(cluster: ClusterInfo | MetaClusterInfo) -> list[PeerInfo]:
     """Return the leader and its followers, sorted by name."""
-    peers = list(cluster["replicas"])
-    if name := cluster.get("leader"):
-        peers.append({"name": name, "current": True, "active": 0, "peer": short_hash(name)})
-    return sorted(peers, key=lambda member: str(member["name"]))
+    peers = list(cluster.replicas or ())
+    if cluster.leader:
+        peers.append(PeerInfo(name=cluster.leader, current=True, active=0, peer=short_hash(cluster.leader)))
+    return sorted(peers, key=lambda member: member.name)
 
 
-def backup_event(event: str, client: ClientInfo, stream: str, **payload: Any) -> Advisory:
+def backup_event(event: str, client: ClientInfo, stream: str, **payload: object) -> Advisory:
     """Build the advisory for the start (`_CREATE`) or end (`_COMPLETE`) of a `SNAPSHOT` or `RESTORE`."""
     return Advisory(
         subject=f"{_PREFIX}.STREAM.{event}.{stream}",
         kind=event.lower(),
-        payload={"stream": stream, "client": to_builtins(client), **payload},
+        payload={"stream": stream, "client": client, **payload},
     )
 
 
@@ -220,6 +205,5 @@ def from_notification(account: str, stream: str, notification: Notification) -> 
     return Advisory(
         subject=f"{_PREFIX}.CONSUMER.{event}.{stream}.{consumer}",
         kind=kind,
-        payload=origin
-        | {name: getattr(notification, name) for name in names if getattr(notification, name) is not None},
+        payload=origin | {name: getattr(notification, name) for name in names if getattr(notification, name) != ""},
     )

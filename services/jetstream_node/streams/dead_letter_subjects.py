@@ -8,8 +8,7 @@ from typing import Final
 
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subjects import Subscription
-from services.shared.engine.streams import DEAD_LETTER, GROUP_BITS
+from services.shared.engine.messages import DEAD_LETTER, KIND_BITS, Subscription
 from services.shared.wire.internal_subjects import ClusterSubjects
 
 _ACCOUNT_HASH_CHARS: Final = 32
@@ -31,4 +30,6 @@ class DeadLetterSubjects:
     def subscriptions(self, account: Account, stream: Stream) -> Iterator[Subscription]:
         """Yield the subscription of a stream's leader."""
         if self.system is not None and not is_staged(stream.config):
-            yield self.system, self.prefix(account.name) + stream.name, "", stream.group << GROUP_BITS | DEAD_LETTER
+            yield Subscription(
+                self.system, self.prefix(account.name) + stream.name, stream.group << KIND_BITS | DEAD_LETTER
+            )

@@ -14,15 +14,13 @@ from typing import Final
 from msgspec import Raw
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex
 from services.jetstream_node.streams.totals import StreamTotals, group_hash
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.wire.json_text import encode_large_json
 
 _NOT_ENCODED: Final = Raw()
 
@@ -63,7 +61,7 @@ class Stream:
     def encoded_config(self) -> Raw:
         """The configuration in the format of `STREAM.LIST`."""
         if self._encoded_from is not self.assignment.config:
-            self._encoded, self._encoded_from = Raw(encode_large_json(render_config(self.config))), self.config
+            self._encoded, self._encoded_from = encode_config(self.config), self.config
         return self._encoded
 
     @property
@@ -273,17 +271,3 @@ class Registry:
 def _checksum(assignment: StreamAssignment) -> int:
     """A stream that lacks replicas gets a term that its leader does not report, so that it is counted by itself."""
     return group_hash(assignment.group) + (len(assignment.peers) != max(assignment.config.num_replicas, 1))
-
-
-def render_limits(limits: AccountJetStream) -> JsonObject:
-    """Return account limits in API response format."""
-    return {
-        "max_memory": limits.max_memory_bytes,
-        "max_storage": limits.max_file_bytes,
-        "max_streams": limits.max_streams,
-        "max_consumers": limits.max_consumers,
-        "max_ack_pending": limits.max_ack_pending,
-        "memory_max_stream_bytes": limits.memory_max_stream_bytes,
-        "storage_max_stream_bytes": limits.file_max_stream_bytes,
-        "max_bytes_required": limits.max_bytes_required,
-    }

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.engine.documents import StreamConfigJson
+from services.shared.wire.go_json.encoding import encode_struct
 
 
 def is_staged(config: StreamConfig) -> bool:
@@ -17,7 +19,7 @@ def is_staged(config: StreamConfig) -> bool:
     return STAGED_KEY in config.metadata
 
 
-def engine_config(config: StreamConfig) -> StreamConfig:
+def _engine_config(config: StreamConfig) -> StreamConfig:
     """Return the configuration for the stream worker, with limits suspended while the stream is staged.
 
     A staged stream learns of deletions late, so its own limits would remove messages that the origin still has.
@@ -33,3 +35,8 @@ def engine_config(config: StreamConfig) -> StreamConfig:
         subject_delete_marker_ttl=0,
         allow_msg_schedules=False,
     )
+
+
+def encode_engine_config(config: StreamConfig) -> StreamConfigJson:
+    """Encode the configuration that the stream worker runs a stream with."""
+    return StreamConfigJson(encode_struct(_engine_config(config)))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.streams import ACK, FLOW, GROUP_BITS, PUBLISH, PULL
+from services.shared.engine.messages import ACK, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
 
 API_PREFIX: Final = "$JS.API."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -17,9 +17,6 @@ _CHARACTER_OF_BYTE: Final = (_ALPHABET * 5)[:256].encode()
 _HASH_BYTES: Final = 8
 SUBJECT_BYTES_MAX: Final = 16 << 10
 """Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
-
-Subscription: TypeAlias = tuple[int, str, str, int]
-"""Account, subject, queue group (or empty) and tag."""
 
 
 def short_hash(text: str) -> str:
@@ -44,9 +41,9 @@ def iter_stream_subscriptions(account: Account, stream: Stream) -> Iterator[Subs
     """Yield a stream's publish subscriptions."""
     if is_staged(stream.config):
         return
-    tag = stream.group << GROUP_BITS
+    tag = stream.group << KIND_BITS
     for subject in stream.config.subjects:
-        yield account.number, subject, "", tag | PUBLISH
+        yield Subscription(account.number, subject, tag | PUBLISH)
 
 
 def iter_consumer_subscriptions(
@@ -57,16 +54,16 @@ def iter_consumer_subscriptions(
     Routers send holds below the ack subject, so a consumer without acks still subscribes to those (ADR-0045).
     If the account `restricts_reads`, routers return withheld deliveries on the ack subject, whatever the ack policy.
     """
-    tag = stream.group << GROUP_BITS
+    tag = stream.group << KIND_BITS
     name = f"{stream.name}.{consumer.name}"
     for prefix in api_prefixes(domain):
-        yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
+        yield Subscription(account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", tag | PULL)
     takes_acks = consumer.config.ack_policy in ("all", "explicit")
     for prefix in (f"$JS.ACK.{name}", f"$JS.ACK.{domain or '_'}.{_hash_account(account.name)}.{name}"):
         if takes_acks or restricts_reads:
-            yield account.number, f"{prefix}.>", "", tag | ACK
+            yield Subscription(account.number, f"{prefix}.>", tag | ACK)
         if not takes_acks:
-            yield account.number, f"{prefix}.HOLD", "", tag | ACK
+            yield Subscription(account.number, f"{prefix}.HOLD", tag | ACK)
     if consumer.config.flow_control:
-        yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW
-        yield account.number, f"$JS.FC.{domain or '_'}.{_hash_account(account.name)}.{name}.*", "", tag | FLOW
+        yield Subscription(account.number, f"$JS.FC.{name}.>", tag | FLOW)
+        yield Subscription(account.number, f"$JS.FC.{domain or '_'}.{_hash_account(account.name)}.{name}.*", tag | FLOW)

@@ -12,7 +12,7 @@ CHECKSUM_MASK: Final = (1 << 64) - 1
 
 
 def group_hash(group: int) -> int:
-    """Return a stream's term in a checksum. Must equal `group_hash` in `engine/drive/src/replicas/led_usage.rs`."""
+    """Return a stream's term in a checksum. Must equal `group_hash` in `engine/jetstream/src/replicas/led_usage.rs`."""
     product = group * _HASH_MULTIPLIER & CHECKSUM_MASK
     return (product ^ product >> 32) * _HASH_MULTIPLIER & CHECKSUM_MASK
 

@@ -15,7 +15,6 @@ from services.jetstream_node.schema.config import (
     metadata_size,
     with_api_level,
 )
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
 from services.jetstream_node.schema.stream_config import StreamConfig, SubjectTransformConfig
@@ -28,6 +27,7 @@ from services.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_l
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error, local_filter
+from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import trio
 
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.shared.engine.streams import CONTROL_PLANE_WATCH
+from services.shared.engine.messages import CONTROL_PLANE_WATCH
 
 
 class InterestWatches:

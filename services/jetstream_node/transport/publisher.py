@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.transport.requester import NUID_CHARS, OutboundMessage, generate_token
-from services.shared.engine.forwarding import ForwardingEngine
+from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from services.shared.engine.messages import Message
+from services.shared.engine.native import ForwardingEngine
 from services.shared.wire.internal_subjects import ClusterSubjects
 from services.shared.wire.times import rfc3339
 
@@ -26,9 +27,9 @@ class Publisher:
         self, account: int, subject: bytes, body: bytes = b"", *, headers: bytes = b"", reply: bytes = b""
     ) -> None:
         """Publish a message in an account."""
-        self._engine.publish([(account, subject, reply, len(headers), headers + body)])
+        self._engine.publish([Message(account, subject, body, reply, headers)])
 
-    def publish_all(self, messages: Sequence[OutboundMessage]) -> None:
+    def publish_all(self, messages: Sequence[Message]) -> None:
         """Publish several messages with one wake-up of the forwarding thread."""
         self._engine.publish(messages)
 

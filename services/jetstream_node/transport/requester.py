@@ -5,13 +5,15 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.transport.tags import RESPONSE_TAG
 from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message, Subscription
+from services.shared.net.replies import PendingRequests, Replies
 
 _INBOX_PREFIX: Final = "$JSC.R."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -22,33 +24,27 @@ LIVENESS_CHECK_S: Final = 0.2
 """Interval between checks that the remaining responders are still online."""
 
 
-OutboundMessage: TypeAlias = tuple[int, bytes, bytes, int, bytes]
-"""Account, subject, reply subject, header length and message bytes."""
-
-
 class Requester:
     """Sends requests through `publish` and collects their responses."""
 
     def __init__(
-        self, store: StreamStore, *, publish: Callable[[Sequence[OutboundMessage]], None], use_scopes: bool = False
+        self, store: StreamStore, *, publish: Callable[[Sequence[Message]], None], use_scopes: bool = False
     ) -> None:
         self._use_scopes = use_scopes
         self._store = store
         self._publish = publish
-        self._pending: dict[str, trio.MemorySendChannel[Delivery]] = {}
+        self._pending = PendingRequests[Delivery]()
         self._inboxes: set[tuple[int, str]] = set()
 
     def on_message(self, event: Delivery) -> None:
         """Pass the response in a delivery to the pending request."""
-        channel = self._pending.get(event.subject.decode(errors="replace"))
-        if channel is not None:
-            channel.send_nowait(event)
+        self._pending.deliver(event.subject, event)
 
     def open_inbox(self, account: int, inbox_prefix: str) -> None:
         """Subscribe to the responses under a prefix."""
         if (account, inbox_prefix) not in self._inboxes:
             self._inboxes.add((account, inbox_prefix))
-            self._store.subscribe([(account, f"{inbox_prefix}*", "", RESPONSE_TAG)])
+            self._store.subscribe([Subscription(account, f"{inbox_prefix}*", RESPONSE_TAG)])
 
     async def request(
         self,
@@ -67,10 +63,10 @@ class Requester:
         Stop early on timeout, or when `expect_more` returns false.
         """
         responses: list[bytes] = []
-        with self._send(account, subject, headers, body, inbox_prefix) as receiver, trio.move_on_after(timeout_s):
+        with self._send(account, subject, headers, body, inbox_prefix) as replies, trio.move_on_after(timeout_s):
             while len(responses) < count:
                 with trio.move_on_after(LIVENESS_CHECK_S) as scope:
-                    responses.append((await receiver.receive()).payload)
+                    responses.append((await replies.next()).payload)
                 if scope.cancelled_caught and not expect_more(responses):
                     break
         return responses
@@ -82,30 +78,25 @@ class Requester:
 
         With `use_scopes`, the reply subject contains `inbox_scope`.
         """
-        with (
-            self._send(account, subject, headers, body, _INBOX_PREFIX, inbox_scope) as receiver,
-            trio.move_on_after(timeout_s),
-        ):
-            return await receiver.receive()
-        return None
+        with self._send(account, subject, headers, body, _INBOX_PREFIX, inbox_scope) as replies:
+            return next(iter(await replies.collect(timeout_s=timeout_s)), None)
 
     @contextmanager
     def _send(
         self, account: int, subject: str, headers: bytes, body: bytes, inbox_prefix: str, inbox_scope: str = ""
-    ) -> Iterator[trio.MemoryReceiveChannel[Delivery]]:
+    ) -> Iterator[Replies[Delivery]]:
         reply, temporary = inbox_prefix + generate_token(), []
         if self._use_scopes and inbox_scope:
             reply = f"{inbox_prefix}{inbox_scope}.{generate_token()}"
-            temporary = [(account, reply, "", RESPONSE_TAG)]
+            temporary = [Subscription(account, reply, RESPONSE_TAG)]
             self._store.subscribe(temporary)
         else:
             self.open_inbox(account, inbox_prefix)
-        self._pending[reply], receiver = trio.open_memory_channel[Delivery](float("inf"))
         try:
-            self._publish([(account, subject.encode(), reply.encode(), len(headers), headers + body)])
-            yield receiver
+            with self._pending.expect(reply.encode()) as replies:
+                self._publish([Message(account, subject.encode(), body, reply.encode(), headers)])
+                yield replies
         finally:
-            del self._pending[reply]
             if temporary:
                 self._store.unsubscribe(temporary)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import trio
 
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.role_link.handover import FIRST_LINK_CID, link_handover

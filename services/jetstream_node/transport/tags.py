@@ -1,15 +1,12 @@
-"""Subscription tags of the control plane. Deliveries with lower tags belong to the monitoring endpoints."""
+"""Subscription tags of the control plane, beside those of API requests, which the engine defines.
+
+Deliveries with tags below `REQUEST_TAG` belong to the monitoring endpoints.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
-REQUEST_TAG: Final = 1 << 32
-"""API requests and handoff notices."""
-PARKED_TAG: Final = REQUEST_TAG + 1
-"""API requests that the engine kept while another node was responsible."""
-REJECTED_TAG: Final = REQUEST_TAG + 2
-"""The number of an account's API requests that the engine has rejected, in decimal."""
 RESPONSE_TAG: Final = 2 << 32
 """Responses to this node's requests."""
 BACKUP_TAG: Final = 3 << 32

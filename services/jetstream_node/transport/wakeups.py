@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import trio
 
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 
 
 class WakeupBatcher(trio.abc.Instrument):

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from services.router.accounts.imports import NO_IMPORTS, AccountImports, ResolvedServiceImport, ResolvedStreamImport
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.forwarding import EngineControl
-from services.shared.engine.rules import Imports, LatencyRule, compile_imports
+from services.shared.engine.native import ForwardingEngine, Imports
+from services.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ class ImportInstaller:
 
     def __init__(
         self,
-        engine: EngineControl,
+        engine: ForwardingEngine,
         numbers: AccountNumbers,
         *,
         server_name: str,
@@ -64,7 +64,7 @@ class ImportInstaller:
             return
         now_s = self._wall_s()
         self._engine.install_imports(
-            [(self._numbers.number(name), self._compile(name, imports, now_s)) for name, imports in changed.items()]
+            {self._numbers.number(name): self._compile(name, imports, now_s) for name, imports in changed.items()}
         )
         for name, imports in changed.items():
             self._schedule(name, imports, now_s)
@@ -101,21 +101,23 @@ class ImportInstaller:
         from services.shared.wire.json_text import encode_json  # Lazy import.
 
         number = self._numbers.number
-        return compile_imports(
+        return Imports(
             # The JSON text that follows `"acc":` in the header.
             name=encode_json(name) + (b',"cluster":' + encode_json(imports.cluster) if imports.cluster else b""),
             server=encode_json(self._server_name),
             streams=[
-                (number(stream.exporter), stream.subject.encode(), stream.to.encode(), stream.allow_trace)
+                StreamImportSpec(
+                    number(stream.exporter), stream.subject.encode(), stream.to.encode(), stream.allow_trace
+                )
                 for stream in imports.streams
                 if not _find_problem(stream, now_s)
             ],
             services=[
-                (
+                ServiceImportSpec(
                     number(service.exporter),
                     service.subject.encode(),
                     service.to.encode(),
-                    service.streamed,
+                    "streamed" if service.streamed else "singleton",
                     service.threshold_ns,
                     service.share,
                     _latency_rule(service.latency, self._server_name),
@@ -142,9 +144,9 @@ def _label(subject: str, exporter: str) -> str:
     return f"import of {quote(subject)} from account {quote(exporter)}"
 
 
-def _latency_rule(latency: ServiceLatency | None, server_name: str) -> LatencyRule | None:
+def _latency_rule(latency: ServiceLatency | None, server_name: str) -> LatencySpec | None:
     if latency is None:
         return None
     from services.shared.cluster.reply_hashes import server_hash  # Lazy import.
 
-    return LatencyRule(latency.results.encode(), latency.sampling or None, b".%b.T" % server_hash(server_name))
+    return LatencySpec(latency.results.encode(), latency.sampling or "headers", b".%b.T" % server_hash(server_name))

@@ -10,7 +10,7 @@ import trio
 
 from services.router.accounts.import_installer import ImportInstaller
 from services.router.auth.expiry_queue import ExpiryQueue
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 

@@ -19,7 +19,7 @@ from services.router.auth.result import (
     PendingAuth,
     Rejected,
 )
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.identity.password_checks import password_checks
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
@@ -80,7 +80,7 @@ class LoginWaits:
 
         This is not done at once, because a client may send CONNECT and its messages and then close without waiting.
         """
-        if self._engine.views.has_hung_up(cid):
+        if self._engine.has_hung_up(cid):
             self._engine.close(cid, CloseReason.CLIENT_CLOSED)
             self.cancel(cid)
 

@@ -25,7 +25,7 @@ from services.router.auth.result import (
     PendingAuth,
     Rejected,
 )
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:

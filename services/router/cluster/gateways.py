@@ -23,10 +23,11 @@ from services.shared.config.options.gateway import GatewayOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_gateway_url
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import DEFAULT_TIMEOUTS, Handover, RemoteServer, TimeoutOverrides
+from services.shared.engine.handover import Admission, RemoteServer, TimeoutOverrides
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
+from services.shared.engine.native import ForwardingEngine
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.process.role_plan import GATEWAY_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
@@ -94,7 +95,7 @@ def configure_gateway(engine: ForwardingEngine, local: LocalGateway) -> None:
 def gateway_timeouts(gateway: GatewayOptions | None) -> TimeoutOverrides:
     """Return the gateway block's overrides of the server-wide ping and write settings."""
     if gateway is None:
-        return DEFAULT_TIMEOUTS
+        return TimeoutOverrides()
     return peer_timeouts(
         write_deadline_ns=gateway.write_deadline_ns, write_timeout=gateway.write_timeout, ping_max=gateway.ping_max
     )
@@ -120,22 +121,15 @@ class EngineGatewayTransport:
     def hand_over(self, fd: int, layers: Layers, connection: Connection) -> None:
         """Hand a socket and its TLS session over to the engine."""
         info = connection.info
-        handover = Handover(
+        handover = Admission(
             cid=connection.cid,
             account=0,
             permissions=None,
-            verbose=False,
-            pedantic=False,
-            echo=False,
-            headers=info.headers and self._headers,
-            no_responders=False,
+            options=ProtocolOptions(headers=info.headers and self._headers),
             payload_max=self._payload_max,
             subs_max=ROUTE_INTEREST_MAX,
             ping_interval_ns=self._ping_interval_ns,
-            first_pong_info=b"",
-            metadata=b"",
             remote=RemoteServer(info.server_name, info.traces, info.identifies_requesters),
-            system=False,
             auth_timeout_ns=None,
             timeouts=self._timeouts,
             kind="gateway_out" if connection.outbound else "gateway_in",

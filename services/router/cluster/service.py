@@ -195,8 +195,7 @@ class ClusterService:
 
     def has_interest(self, account: str, subject: str) -> bool:
         """Return whether this server knows of a subscriber to a subject, here or on another server."""
-        _, (is_interested,) = self._engine.has_interest(self._numbers.number(account), [subject.encode()])
-        return is_interested
+        return self._engine.has_interest(self._numbers.number(account), [subject.encode()]).has_interest[0]
 
     def reaches_jetstream(self) -> bool:
         """Return whether this server belongs to a cluster or supercluster in which natsfleet runs JetStream."""

@@ -22,7 +22,8 @@ from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, co
 from services.shared.config.options.mqtt import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
-from services.shared.engine.rules import Mappings, compile_mappings
+from services.shared.engine.native import Mappings
+from services.shared.engine.rules import compile_mappings
 from services.shared.net.listeners import WILDCARDS
 from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION

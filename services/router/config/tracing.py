@@ -9,7 +9,8 @@ from services.router.connections.connect_handler import RouterConfig
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.accounts import AccountTrace
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import EngineControl
+from services.shared.engine.native import ForwardingEngine
+from services.shared.engine.rule_specs import TraceDestination
 
 
 def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
@@ -18,7 +19,7 @@ def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
 
 
 def install_tracing(
-    engine: EngineControl, numbers: AccountNumbers, config: RouterConfig, *, before: Mapping[str, AccountTrace]
+    engine: ForwardingEngine, numbers: AccountNumbers, config: RouterConfig, *, before: Mapping[str, AccountTrace]
 ) -> None:
     """Install the node's names, the accounts that restrict reads, and the trace destinations that changed.
 
@@ -33,5 +34,5 @@ def install_tracing(
     engine.set_restricted_accounts([numbers.number(name) for name in config.restricted_accounts])
     for name in before.keys() | config.traces.keys():
         if (trace := config.traces.get(name)) != before.get(name):
-            destination = None if trace is None else (trace.destination.encode(), trace.sampling)
+            destination = None if trace is None else TraceDestination(trace.destination.encode(), trace.sampling)
             engine.set_trace_destination(numbers.number(name), destination)

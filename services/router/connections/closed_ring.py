@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from services.shared.engine.events import FinalStats
 from services.shared.engine.views import ConnectionView, SubscriptionView
@@ -36,7 +37,9 @@ class ClosedConnection(Struct, frozen=True, kw_only=True):
     @property
     def view(self) -> ConnectionView:
         """The connection's final state."""
-        return ConnectionView(self.cid, self.account, *self.final_stats, self.metadata, None)
+        return ConnectionView(
+            self.cid, self.account, **asdict(self.final_stats), metadata=self.metadata, accept_info=None
+        )
 
     @property
     def reason_text(self) -> str:

@@ -45,10 +45,10 @@ from services.router.connections.metadata import (
     with_cookies,
 )
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import AcceptInfo, EngineListener, Handover, NoAuthRule
+from services.shared.engine.handover import AcceptInfo, Admission, ListenerConfig, NoAuthRule
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.rules import CompiledPermissions, Mappings
+from services.shared.engine.native import CompiledPermissions, ForwardingEngine, Mappings
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -81,24 +81,17 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
         return encode_client_info(client, user=user, server_name=self.server_name)
 
 
-UNAUTHENTICATED: Final = Handover(
+UNAUTHENTICATED: Final = Admission(
     cid=0,
     account=0,
     permissions=None,
-    verbose=True,
-    pedantic=True,
-    echo=True,
-    headers=False,
-    no_responders=False,
+    options=ProtocolOptions(verbose=True, pedantic=True, echo=True),
     payload_max=0,
     subs_max=0,
     ping_interval_ns=0,
-    first_pong_info=b"",
-    metadata=b"",
-    system=False,
     auth_timeout_ns=0,
 )
-"""Handover template for a connection that may only send CONNECT."""
+"""Admission template for a connection that may only send CONNECT."""
 
 MQTT_CONNECT_TIMEOUT_NS: Final = 30_000_000_000
 """Time for an MQTT client's CONNECT where no authentication timeout applies."""
@@ -148,7 +141,7 @@ class ConnectHandler:
         self._counts = counts
         self._log = log
         self.logins = logins
-        self.on_authorized: Callable[[Handover, str, str], None] = lambda handover, account, before: None
+        self.on_authorized: Callable[[Admission, str, str], None] = lambda handover, account, before: None
         self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
         self._pending: dict[int, PendingClient] = {}
 
@@ -157,22 +150,22 @@ class ConnectHandler:
         self.config = config
         self._permission_cache = permission_cache
 
-    def engine_listener(self, listener: ListenerKind) -> EngineListener:
+    def engine_listener(self, listener: ListenerKind) -> ListenerConfig:
         """Return the engine's settings for a plain TCP listener."""
         config, is_mqtt = self.config, listener is ListenerKind.MQTT
-        return EngineListener(
+        return ListenerConfig(
             number=LISTENERS_BY_ID.index(listener),
-            initial_handover=self._initial_handover(_PLACEHOLDER_CLIENTS[listener]),
+            initial_admission=self._initial_handover(_PLACEHOLDER_CLIENTS[listener]),
             info=(b"", b"") if is_mqtt else config.templates[listener].initial_parts(),
             nonce=config.directory.nonce_required and not is_mqtt,
         )
 
-    def register(self, client: PendingClient) -> Handover:
+    def register(self, client: PendingClient) -> Admission:
         """Track a client accepted by the control plane and return its initial handover."""
         self._pending[client.cid] = client
         return self._initial_handover(client)
 
-    def _initial_handover(self, client: PendingClient) -> Handover:
+    def _initial_handover(self, client: PendingClient) -> Admission:
         """Build the handover for a new client, with a CONNECT deadline if authentication is required.
 
         A client that may skip CONNECT but counts against an account limit or needs an auth callout is reported by the
@@ -228,7 +221,7 @@ class ConnectHandler:
         client = client_from_accept(cid, accept_info) if accept_info is not None else self._pending.get(cid)
         metadata: ConnectionMetadata | None = None
         if client is None:
-            views = self._engine.views.connections([cid])
+            views = self._engine.connections([cid])
             if not views:
                 return  # already closed
             metadata = decode_metadata(views[0].metadata)
@@ -304,7 +297,7 @@ class ConnectHandler:
 
     def _build_handover(
         self, client: PendingClient, connect_options: ConnectOptions, authorized: Authorized
-    ) -> Handover:
+    ) -> Admission:
         config = self.config
         account, limits = authorized.account, authorized.limits
         info = b""
@@ -316,15 +309,17 @@ class ConnectHandler:
                 account=account.name,
                 is_system=account.is_system,
             )
-        return Handover(
+        return Admission(
             cid=client.cid,
             account=self._numbers.number(account.name),
             permissions=self._permission_cache.get(authorized.permissions),
-            verbose=connect_options.verbose,
-            pedantic=connect_options.pedantic,
-            echo=connect_options.echo,
-            headers=connect_options.headers and config.directory.headers_supported,
-            no_responders=connect_options.no_responders,
+            options=ProtocolOptions(
+                verbose=connect_options.verbose,
+                pedantic=connect_options.pedantic,
+                echo=connect_options.echo,
+                headers=connect_options.headers and config.directory.headers_supported,
+                no_responders=connect_options.no_responders,
+            ),
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             ping_interval_ns=config.ping_interval_ns[client.listener],

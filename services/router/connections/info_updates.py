@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 
 
 def broadcast_info(engine: ForwardingEngine, config: RouterConfig, *, lame_duck: bool = False) -> None:
     """Send the current INFO to every authenticated client that supports asynchronous INFO."""
-    for view in engine.views.connections():
+    for view in engine.connections():
         if view.metadata:
             info = encode_info_update(decode_metadata(view.metadata), cid=view.cid, config=config, lame_duck=lame_duck)
             if info is not None:

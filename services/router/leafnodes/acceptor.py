@@ -25,9 +25,8 @@ from services.router.listeners.tls_handshake import HandshakeFailed, Plaintext, 
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.compression import CompressionOptions
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import Handover
-from services.shared.engine.layers import TlsSession
+from services.shared.engine.handover import Admission
+from services.shared.engine.native import ForwardingEngine, TlsSession
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.errors import CertificateError
 from services.shared.net.layered_stream import LayeredStream
@@ -107,7 +106,7 @@ class LeafAcceptor:
         report_internal_error(self._log, "a leafnode handshake", error)
         self._connect_handler.on_handshake_failed(cid, CloseReason.INTERNAL_ERROR, "")
 
-    def _register(self, ip: str, port: int, *, transport: TransportInfo, compression: str) -> tuple[bytes, Handover]:
+    def _register(self, ip: str, port: int, *, transport: TransportInfo, compression: str) -> tuple[bytes, Admission]:
         nonce = encode_nonce(os.urandom(NONCE_ENTROPY_BYTES))
         return self._connect_handler.register(
             ip, port, nonce=nonce, now_ns=time.time_ns(), transport=transport, compression=compression
@@ -138,7 +137,7 @@ class LeafAcceptor:
             return None
 
     async def _finish_handshake(
-        self, stream: LayeredStream, handover: Handover, *, info_line: bytes, compression: str
+        self, stream: LayeredStream, handover: Admission, *, info_line: bytes, compression: str
     ) -> None:
         """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
         timeout_s = (handover.auth_timeout_ns or 0) / 1e9

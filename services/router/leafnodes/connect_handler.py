@@ -41,9 +41,11 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.engine.handover import Handover, RemoteServer
+from services.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.engine.native import CompiledPermissions
+from services.shared.engine.rules import compile_permissions
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
 from services.shared.net.pins import UNPINNED_TEXT, matches_pins
@@ -201,7 +203,7 @@ class LeafConnectHandler:
 
     def register(
         self, ip: str, port: int, *, nonce: bytes, now_ns: int, transport: TransportInfo, compression: str
-    ) -> tuple[bytes, Handover]:
+    ) -> tuple[bytes, Admission]:
         """Track an inbound connection and return its initial INFO and handover."""
         pending = PendingLeaf(
             cid=self._engine.next_cid(), ip=ip, port=port, nonce=nonce, started_ns=now_ns, transport=transport
@@ -237,25 +239,18 @@ class LeafConnectHandler:
                 self._log.error(f"{pending.log_prefix} - {detail}")
             self._log.info(f"{pending.log_prefix} - Leafnode connection closed: {reason.text}")
 
-    def initial_handover(self, cid: int, *, websocket: bool) -> Handover:
+    def initial_handover(self, cid: int, *, websocket: bool) -> Admission:
         """Build a handover that allows only CONNECT, within the auth timeout."""
-        return Handover(
+        return Admission(
             cid=cid,
             account=0,
             permissions=None,
-            verbose=False,
-            pedantic=False,
-            echo=False,
-            headers=self.directory.headers_supported,
-            no_responders=False,
+            options=ProtocolOptions(headers=self.directory.headers_supported),
             payload_max=payload_limit(self.directory.max_payload_bytes),
             subs_max=0,
             ping_interval_ns=self.policy.ping_interval_for(websocket=websocket),
-            first_pong_info=b"",
-            metadata=b"",
-            system=False,
             auth_timeout_ns=self.policy.auth_timeout_ns,
-            kind="leaf_below",
+            kind="leaf_spoke",
             timeouts=self.policy.timeouts,
         )
 
@@ -293,7 +288,7 @@ class LeafConnectHandler:
         self.registry.add(peer)
         return None
 
-    def solicited_handover(self, peer: LeafPeer, remote: RemoteOptions, info: HubInfo) -> Handover:
+    def solicited_handover(self, peer: LeafPeer, remote: RemoteOptions, info: HubInfo) -> Admission:
         """Build the handover for a connection to a hub."""
         account, granted = self.directory.accounts[peer.account], info.permissions
         permissions = build_leaf_permissions(
@@ -315,13 +310,13 @@ class LeafConnectHandler:
             self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
             permissions=self._permission_cache.get(hub.effective()),
-            headers=info.headers and self.directory.headers_supported,
+            options=ProtocolOptions(headers=info.headers and self.directory.headers_supported),
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             system=account.is_system,
             auth_timeout_ns=None,
-            kind="leaf_above" if peer.spoke else "leaf_below",
-            leaf=(peer.cluster.encode(), peer.isolated),
+            kind="leaf_hub" if peer.spoke else "leaf_spoke",
+            leaf=LeafnodeInfo(peer.cluster.encode(), peer.isolated),
             remote=RemoteServer(peer.remote_name, info.traces, metadata=peer.metadata.encode()),
         )
 
@@ -418,7 +413,7 @@ class LeafConnectHandler:
 
     def _build_handover(
         self, connect: LeafConnect, authorized: Authorized, peer: LeafPeer, leaf: LeafConnection
-    ) -> Handover:
+    ) -> Admission:
         account, limits, granted = authorized.account, authorized.limits, authorized.permissions
         info = encode_connect_info(
             self.server,
@@ -432,14 +427,14 @@ class LeafConnectHandler:
             self.initial_handover(peer.cid, websocket=peer.websocket),
             account=self._numbers.number(account.name),
             permissions=self._permission_cache.get(leaf.effective()),
-            headers=connect.headers and self.directory.headers_supported,
+            options=ProtocolOptions(headers=connect.headers and self.directory.headers_supported),
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             first_pong_info=info,
             system=account.is_system,
             auth_timeout_ns=None,
-            kind="leaf_above" if peer.spoke else "leaf_below",
-            leaf=(connect.cluster.encode(), peer.isolated),
+            kind="leaf_hub" if peer.spoke else "leaf_spoke",
+            leaf=LeafnodeInfo(connect.cluster.encode(), peer.isolated),
             remote=RemoteServer(
                 peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()
             ),

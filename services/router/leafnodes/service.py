@@ -31,7 +31,7 @@ from services.shared.cluster.links.backoff import ErrorReporting
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls.leafnodes import LeafUrl
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.system.events import EventClient

@@ -18,9 +18,11 @@ from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
-from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams, WebsocketSession
+from services.shared.engine.handover import WsOptions
+from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
+from services.shared.engine.native import TlsError, WebsocketSession
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import ByteStream, TlsError, build_tls_client, send_all
+from services.shared.net.tls import ByteStream, build_tls_client, send_all
 from services.shared.net.tls_checks import HandshakeChecks
 
 if TYPE_CHECKING:
@@ -74,7 +76,7 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
         raise LinkError(format_socket_error(error)) from error
     if timeout.cancelled_caught:
         raise LinkError("websocket handshake failed: i/o timeout")
-    layer = WebsocketParams(
+    layer = WsOptions(
         compress=negotiated.compress,
         masked_input=False,
         frame_bytes_max=None,
@@ -82,7 +84,7 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
         message_bytes_max=LEAF_MESSAGE_BYTES_MAX,
     )
     seed = None if negotiated.no_masking else int.from_bytes(os.urandom(8))
-    stream.start_websocket(WebsocketSession(layer.native_options, mask_seed=seed), response.rest)
+    stream.start_websocket(WebsocketSession(layer, mask_seed=seed), response.rest)
     return negotiated.compress
 
 

@@ -15,7 +15,7 @@ from services.router.connections.info import InfoTemplate
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 
 

@@ -10,7 +10,7 @@ import trio
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info_updates import broadcast_info
 from services.router.lifecycle.shutdown import POLL_S
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -30,9 +30,9 @@ async def evict_clients(
     """Notify clients, wait for the grace period, then spread the remaining closes over the rest of the duration."""
     broadcast_info(engine, config, lame_duck=True)
     with trio.move_on_after(grace_ns / 1e9):
-        while engine.totals()["connections"]:
+        while engine.totals().conns:
             await trio.sleep(POLL_S)
-    views = engine.views.connections()
+    views = engine.connections()
     if not views:
         return
     log.info("Closing existing clients")

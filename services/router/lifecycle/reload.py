@@ -23,9 +23,9 @@ from services.router.connections.metadata import (
     log_prefix_from_metadata,
 )
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.engine.native import CompiledPermissions, ForwardingEngine
+from services.shared.engine.rules import compile_permissions
 from services.shared.engine.views import ConnectionView
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
@@ -85,7 +85,7 @@ class Reloader:
                 self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
         self._connect_handler.replace_config(config, self._permission_cache)
         cids = None if recheck_all else self._affected_clients(config, names)
-        views = [view for view in self._engine.views.connections(cids) if view.metadata]
+        views = [view for view in self._engine.connections(cids) if view.metadata]
         remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
         # Install imports last, so that the client info they share is already up to date.
         self._imports.install(before=_select(before.imports, names), after=_select(config.imports, names))
@@ -103,7 +103,7 @@ class Reloader:
             if name in old_accounts
             and (old_accounts[name] != new_accounts.get(name) or old.imports.get(name) != new.imports.get(name))
         ]
-        return [cid for name in changed for cid in self._engine.views.client_ids(self._numbers.number(name))]
+        return [cid for name in changed for cid in self._engine.client_ids(self._numbers.number(name))]
 
     def _recheck(self, view: ConnectionView, *, before: AuthDirectory, after: AuthDirectory) -> bool:
         """Reauthorize one connection. Return False if it was closed."""

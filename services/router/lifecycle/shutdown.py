@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.wire.close_reasons import CloseReason
 
 POLL_S = 0.02
@@ -19,10 +19,10 @@ Most connections close immediately, so this keeps shutdown fast.
 
 async def close_clients(engine: ForwardingEngine, *, grace_ns: int) -> None:
     """Close every connection and wait for them to finish, within the grace period."""
-    for view in engine.views.connections():
+    for view in engine.connections():
         engine.close(view.cid, CloseReason.SERVER_SHUTDOWN)
     pause_s = INITIAL_POLL_S
     with trio.move_on_after(min(grace_ns / 2e9, 1.0)):
-        while engine.totals()["connections"]:
+        while engine.totals().conns:
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S)

@@ -21,7 +21,7 @@ from services.router.listeners.accept import accept_loop
 from services.router.listeners.client_setup import ClientSetup
 from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.net.listeners import start_listening
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.telemetry.log import Logger

@@ -18,8 +18,8 @@ from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.layers import TlsSession, WebsocketParams, WebsocketSession
+from services.shared.engine.handover import WsOptions
+from services.shared.engine.native import ForwardingEngine, TlsSession, WebsocketSession
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 class TransportLayers(Struct, frozen=True, kw_only=True):
     """The TLS and WebSocket state negotiated before handover."""
 
-    websocket: WebsocketParams | None = None
+    websocket: WsOptions | None = None
     tls: TlsSession | None = None
     certificate: PeerCertificate | None = None
     tls_version: str = ""
@@ -163,10 +163,10 @@ class ClientSetup:
         self._ring.add_handshake_failure(closed)
         self.on_handshake_failed(closed)
 
-    async def hand_over_leaf(self, stream: LayeredStream, client: PendingClient, websocket: WebsocketParams) -> None:
+    async def hand_over_leaf(self, stream: LayeredStream, client: PendingClient, websocket: WsOptions) -> None:
         """Pass an upgraded WebSocket connection to the leafnode service."""
         assert self.leafnodes is not None, "leafnode upgrade accepted while leafnodes are disabled"
-        stream.start_websocket(WebsocketSession(websocket.native_options))
+        stream.start_websocket(WebsocketSession(websocket))
         await self.leafnodes.handle_websocket(stream, client.auth_ip, client.port, ws_compressed=websocket.compress)
 
     def hand_over(
@@ -200,6 +200,6 @@ class ClientSetup:
         if self._clients_max is not None and self._clients_max < limit:
             self._clients_max += 1
             return False
-        clients = self._engine.totals()["connections"]
+        clients = self._engine.totals().conns
         self._clients_max = None if self._engine_accepts else clients
         return clients > limit

@@ -29,10 +29,12 @@ from services.router.listeners.tls_handshake import (
 )
 from services.router.websocket.handshake import upgrade
 from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeRules
-from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams
+from services.shared.engine.handover import WsOptions
+from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
+from services.shared.engine.native import TlsError
 from services.shared.identity.errors import CertificateError
 from services.shared.net.pins import UNPINNED_TEXT, matches_pins
-from services.shared.net.tls import SecureStream, TlsError
+from services.shared.net.tls import SecureStream
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -171,8 +173,8 @@ class Handshaker:
         return result
 
 
-def _websocket_layer(accepted: UpgradeAccepted, *, max_payload_bytes: int) -> WebsocketParams:
-    return WebsocketParams(
+def _websocket_layer(accepted: UpgradeAccepted, *, max_payload_bytes: int) -> WsOptions:
+    return WsOptions(
         compress=accepted.compress,
         masked_input=not accepted.no_masking,
         frame_bytes_max=BROWSER_FRAME_BYTES if accepted.browser else None,

@@ -17,17 +17,10 @@ from services.router.listeners.proxy_handshake import receive_proxy_header
 from services.router.listeners.proxy_protocol import SourceAddress
 from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from services.shared.engine.native import TlsServer, TlsSession
 from services.shared.net.handshake_socket import HandshakeSocket
 from services.shared.net.round_trips import allowance_s
-from services.shared.net.tls import (
-    READ_BYTES,
-    ByteStream,
-    TlsHandshakeError,
-    TlsServer,
-    TlsSession,
-    send_all,
-    tls_handshake,
-)
+from services.shared.net.tls import READ_BYTES, ByteStream, TlsHandshakeError, send_all, tls_handshake
 from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
 from services.shared.telemetry.log import Level
 from services.shared.wire import errors

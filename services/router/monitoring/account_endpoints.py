@@ -4,18 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Final
+
+from msgspec.structs import replace
 
 from services.router.monitoring.pages import accountz, accstatz, connz, subsz
-from services.router.monitoring.pages.varz import ActiveConfig
+from services.router.monitoring.pages.accountz import AccountzOptions
+from services.router.monitoring.pages.accstatz import AccountStatzOptions
+from services.router.monitoring.pages.listeners import ActiveConfig
+from services.router.monitoring.pages.subsz import SubszOptions
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.accounts.registry import jetstream_limits_by_account
 from services.shared.config.export_index import AccountExports
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceLatency
-from services.shared.engine.views import AccountView, SubscriptionView
+from services.shared.engine.views import AccountView, SubscriptionPage
 from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.system.requests import Endpoint, EndpointError, Request
+from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester
+from services.shared.system.server_info import ServerBlock
 
 GLOBAL_ACCOUNT: Final = "$G"
 ALL_ACCOUNTS: Final = "PING"
@@ -26,30 +33,24 @@ class AccountEndpoints:
     """Account endpoints. `config` returns the active configuration and `server` the `server` object for events."""
 
     def __init__(
-        self, sources: MonitoringSources, *, config: Callable[[], ActiveConfig], server: Callable[[], dict[str, Any]]
+        self, sources: MonitoringSources, *, config: Callable[[], ActiveConfig], server: Callable[[], ServerBlock]
     ) -> None:
         self._sources = sources
         self._config = config
         self._server = server
 
-    def table(self) -> Mapping[str, Endpoint]:
+    def table(self) -> EndpointTable:
         """Return the endpoints by name."""
         return {
-            "SUBSZ": Endpoint(self._subsz, kind="SubszEventOptions", field_types=subsz.OPTION_TYPES, large=True),
-            "ACCOUNTZ": Endpoint(
-                self._accountz, kind="AccountzEventOptions", field_types=accountz.OPTION_TYPES, large=True
-            ),
-            "ACCOUNT.SUBSZ": Endpoint(
-                self._account_subsz, kind="SubszEventOptions", field_types=subsz.OPTION_TYPES, large=True
-            ),
-            "ACCOUNT.INFO": Endpoint(self._account_info),
-            "ACCOUNT.STATZ": Endpoint(
-                self._account_statz, kind="AccountStatzEventOptions", field_types=accstatz.OPTION_TYPES
-            ),
-            "ACCOUNT.CONNS": Endpoint(self._connections_event, wrapper=""),
+            "SUBSZ": Endpoint(self._subsz, SubszOptions, large=True),
+            "ACCOUNTZ": Endpoint(self._accountz, AccountzOptions, large=True),
+            "ACCOUNT.SUBSZ": Endpoint(self._account_subsz, SubszOptions, large=True),
+            "ACCOUNT.INFO": Endpoint(self._account_info, RequestOptions),
+            "ACCOUNT.STATZ": Endpoint(self._account_statz, AccountStatzOptions),
+            "ACCOUNT.CONNS": Endpoint(self._connections_event, RequestOptions, wrapper=""),
         }
 
-    def _detail(self, name: str) -> dict[str, Any]:
+    def _detail(self, name: str) -> accountz.AccountInfo:
         views = [view for _, view in self._sources.accounts(name)]
         if not views:
             raise EndpointError(f"Account {name} does not exist")
@@ -76,17 +77,20 @@ class AccountEndpoints:
         return [
             accountz.PendingResponse(
                 subject=request.subject.decode(errors="replace"),
-                account=sources.numbers.name(request.requester),
+                account=sources.numbers.name(request.requester_account),
                 reply=request.reply.decode(errors="replace"),
                 shared=request.shared,
                 latency=None
                 if request.latency is None
-                else ServiceLatency(results=request.latency[0].decode(), sampling=request.latency[1] or 0),
+                else ServiceLatency(
+                    results=request.latency.results.decode(),
+                    sampling=0 if request.latency.sampling == "headers" else request.latency.sampling,
+                ),
             )
-            for request in sources.engine.views.pending_requests(number, at_most=accountz.PENDING_RESPONSES_MAX)
+            for request in sources.engine.pending_requests(number, at_most=accountz.PENDING_RESPONSES_MAX)
         ]
 
-    def _accountz(self, request: Request) -> dict[str, Any]:
+    def _accountz(self, options: AccountzOptions, requester: Requester) -> accountz.Accountz:
         sources = self._sources
         render = partial(
             accountz.accountz,
@@ -94,37 +98,37 @@ class AccountEndpoints:
             now_ns=sources.wall_ns(),
             system_account=self._config().system_account,
         )
-        if name := request.options.get("account"):
+        if name := options.account:
             return render(detail=self._detail(name))
         return render(names=[name for name, _ in sources.accounts()])
 
-    def _account_info(self, request: Request) -> dict[str, Any]:
-        return self._detail(request.requester.account)
+    def _account_info(self, options: RequestOptions, requester: Requester) -> accountz.AccountInfo:
+        return self._detail(requester.account)
 
-    def _account_statz(self, request: Request) -> dict[str, Any] | None:
+    def _account_statz(self, options: AccountStatzOptions, requester: Requester) -> accstatz.AccountStatz | None:
         """Return statistics for the selected accounts. A single-account request with no results gets no response."""
-        requested = frozenset(request.options.get("accounts", ()))
-        all_accounts = request.requester.account == ALL_ACCOUNTS
+        requested = frozenset(options.accounts)
+        all_accounts = requester.account == ALL_ACCOUNTS
 
         def is_selected(name: str) -> bool:
-            return not requested or name in requested if all_accounts else name == request.requester.account
+            return not requested or name in requested if all_accounts else name == requester.account
 
         stats = accstatz.accstatz(
             [
                 (name, view, self._sources.leafnode_count(name))
-                for name, view in self._sources.accounts("" if all_accounts else request.requester.account)
+                for name, view in self._sources.accounts("" if all_accounts else requester.account)
                 if is_selected(name)
             ],
             label=self._sources.label,
             server_id=self._sources.server_id,
             now_ns=self._sources.wall_ns(),
-            unused=request.options.get("include_unused", False),
+            unused=options.include_unused,
         )
-        return stats if stats["account_statz"] or all_accounts else None
+        return stats if stats.account_statz or all_accounts else None
 
-    def _connections_event(self, request: Request) -> dict[str, Any] | None:
+    def _connections_event(self, options: RequestOptions, requester: Requester) -> accstatz.AccountStat | None:
         """Return the account's connections event, or None if it has no clients."""
-        name = request.requester.account
+        name = requester.account
         views, leafnodes = [view for _, view in self._sources.accounts(name)], self._sources.leafnode_count(name)
         if not views or not views[0].connections:
             return None
@@ -138,31 +142,29 @@ class AccountEndpoints:
             server=self._server(),
         )
 
-    def _account_subsz(self, request: Request) -> dict[str, Any]:
-        return self._subsz(
-            Request(options={**request.options, "account": request.requester.account, "subscriptions": True})
-        )
+    def _account_subsz(self, options: SubszOptions, requester: Requester) -> subsz.Subsz:
+        return self._subsz(replace(options, account=requester.account, subscriptions=True), requester)
 
-    def _subsz(self, request: Request) -> dict[str, Any]:
-        options, sources = request.options, self._sources
-        test, name = options.get("test", ""), options.get("account", "")
+    def _subsz(self, options: SubszOptions, requester: Requester) -> subsz.Subsz:
+        sources = self._sources
+        test, name = options.test, options.account
         if test and not is_valid_literal_subject(test):
             raise EndpointError(f"invalid test subject, must be valid publish subject: {test}")
         offset, limit = connz.page_bounds(options)
         accounts: list[AccountView] = [view for _, view in sources.accounts(name)]
-        total, page = 0, list[SubscriptionView]()
-        if options.get("subscriptions") and accounts:
-            total, page = sources.engine.views.subscription_page(
+        page = SubscriptionPage(0, [])
+        if options.subscriptions and accounts:
+            page = sources.engine.subscription_page(
                 account=accounts[0].number if name else None, test=test.encode() or None, offset=offset, limit=limit
             )
         return subsz.subsz(
-            subsz.sum_stats(view.lookups for view in accounts),
+            subsz.sum_stats(view.sublist for view in accounts),
             server_id=sources.server_id,
             now_ns=sources.wall_ns(),
             offset=offset,
             limit=limit,
-            total=total,
-            page=page,
+            total=page.total,
+            page=page.subscriptions,
             account_name=sources.numbers.name,
         )
 

@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
-import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
 from services.router.monitoring.account_endpoints import AccountEndpoints
 from services.router.monitoring.connection_endpoints import ConnectionEndpoints
 from services.router.monitoring.explain.endpoints import ExplainEndpoints
-from services.router.monitoring.pages import healthz, nodez, process, standalone, varz
+from services.router.monitoring.pages import gatewayz, leafz, nodez, process, routez, varz
 from services.router.monitoring.pages.certificates import certificate_expiries
+from services.router.monitoring.pages.connz import Clock
+from services.router.monitoring.pages.gatewayz import GatewayzOptions
+from services.router.monitoring.pages.leafz import LeafzOptions
+from services.router.monitoring.pages.listeners import ActiveConfig, gateway_block
+from services.router.monitoring.pages.process import (
+    DisabledJsz,
+    ExpvarzOptions,
+    IpqueueszOptions,
+    Profilez,
+    ProfilezOptions,
+)
+from services.router.monitoring.pages.routez import RoutezOptions
+from services.router.monitoring.pages.varz import VarzOptions
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
@@ -21,15 +34,27 @@ from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
 from services.shared.process.role_plan import RolePlan
 from services.shared.process.usage import ProcessUsage, core_count, usable_cores
-from services.shared.system.requests import Endpoint, EndpointError, Request, Requester, SystemServices
+from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
+from services.shared.system.jetstream_status import JszOptions, RaftzOptions
+from services.shared.system.request_options import OptionsT, RequestOptions
+from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, SystemServices
 from services.shared.system.server_info import server_info
+from services.shared.wire.times import rfc3339
 
 if TYPE_CHECKING:
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
 
-HTTP_REQUESTS: Final = "http_requests"
-"""Request option through which this node's monitor passes its HTTP request counters. Ignored from other requesters."""
+
+class Idz(Struct, frozen=True):
+    name: str
+    host: str
+    id: str
+
+
+class ServerName(Struct, frozen=True):
+    id: str
+    name: str
 
 
 class RouterEndpoints:
@@ -42,48 +67,44 @@ class RouterEndpoints:
         self._usage = ProcessUsage()
         self._http_requests: dict[str, int] = {}
         account_endpoints = AccountEndpoints(
-            sources, config=lambda: self._config, server=lambda: self._services.server_json()
+            sources, config=lambda: self._config, server=lambda: self._services.server_block()
         )
-        table: Mapping[str, Endpoint] = {
-            "IDZ": Endpoint(self._idz, wrapper=""),
-            "STATSZ": Endpoint(self._statsz, wrapper="statsz"),
-            "VARZ": Endpoint(self._varz, kind="VarzEventOptions"),
-            "SERVERZ": Endpoint(self._serverz),
-            "NODEZ": Endpoint(self._nodez),
-            "HEALTHZ": Endpoint(self._healthz, kind="HealthzEventOptions", field_types=healthz.OPTION_TYPES),
-            "ROUTEZ": Endpoint(
-                self._routez,
-                kind="RoutezEventOptions",
-                field_types={"subscriptions": "bool", "subscriptions_detail": "bool"},
-            ),
-            "GATEWAYZ": Endpoint(
-                self._gatewayz, kind="GatewayzEventOptions", field_types=standalone.GATEWAYZ_OPTION_TYPES
-            ),
-            "LEAFZ": Endpoint(self._leafz, kind="LeafzEventOptions", field_types=standalone.LEAFZ_OPTION_TYPES),
+        table: EndpointTable = {
+            "IDZ": Endpoint(self._idz, RequestOptions, wrapper=""),
+            "STATSZ": Endpoint(self._statsz, RequestOptions, wrapper="statsz"),
+            "VARZ": Endpoint(self._varz, VarzOptions),
+            "SERVERZ": Endpoint(self._serverz, RequestOptions),
+            "NODEZ": Endpoint(self._nodez, RequestOptions),
+            "HEALTHZ": Endpoint(self._healthz, HealthzOptions),
+            "ROUTEZ": Endpoint(self._routez, RoutezOptions),
+            "GATEWAYZ": Endpoint(self._gatewayz, GatewayzOptions),
+            "LEAFZ": Endpoint(self._leafz, LeafzOptions),
+            "ACCOUNT.LEAFZ": Endpoint(self._account_leafz, LeafzOptions),
             "JSZ": Endpoint(
-                self._standalone(standalone.jsz), kind="JszEventOptions", field_types=standalone.JSZ_OPTION_TYPES
+                lambda *_: DisabledJsz(server_id=sources.server_id, now=rfc3339(sources.wall_ns())), JszOptions
             ),
-            "ACCOUNT.JSZ": Endpoint(_no_jetstream, kind="JszEventOptions", field_types=standalone.JSZ_OPTION_TYPES),
-            "RELOAD": Endpoint(self._reload),
-            **self._process_table(),
-            "ACCOUNT.LEAFZ": Endpoint(
-                self._account_leafz, kind="LeafzEventOptions", field_types=standalone.LEAFZ_OPTION_TYPES
-            ),
+            "ACCOUNT.JSZ": Endpoint(_no_jetstream, JszOptions),
+            "RELOAD": Endpoint(self._reload, RequestOptions),
+            "PROFILEZ": Endpoint(self._profilez, ProfilezOptions),
+            "EXPVARZ": Endpoint(self._expvarz, ExpvarzOptions),
+            # A router has no internal queues to report, and no Raft groups.
+            "IPQUEUESZ": Endpoint(lambda *_: {}, IpqueueszOptions),
+            "RAFTZ": Endpoint(lambda *_: {}, RaftzOptions),
             **account_endpoints.table(),
             **ConnectionEndpoints(sources).table(),
             **ExplainEndpoints(sources).table(),
         }
         self._table = {name: self._with_http_counters(endpoint) for name, endpoint in table.items()}
 
-    def _with_http_counters(self, endpoint: Endpoint) -> Endpoint:
+    def _with_http_counters(self, endpoint: Endpoint[OptionsT]) -> Endpoint[OptionsT]:
         """Wrap an endpoint so that it records the HTTP counters sent by the monitor."""
 
-        def handle(request: Request) -> Any:
-            if request.requester.is_trusted:
-                self._http_requests |= request.options.get(HTTP_REQUESTS, {})
-            return endpoint.handler(request)
+        def handle(options: OptionsT, requester: Requester) -> object:
+            if requester.is_trusted:
+                self._http_requests |= options.http_requests
+            return endpoint.handler(options, requester)
 
-        return replace(endpoint, handler=handle, field_types={**endpoint.field_types, HTTP_REQUESTS: "map"})
+        return replace(endpoint, handler=handle)
 
     def reload(self, options: Options, loaded_ns: int) -> None:
         """Apply options loaded at wall-clock time `loaded_ns`. Must be called before the first request."""
@@ -92,7 +113,7 @@ class RouterEndpoints:
         info = server_info(options, plan.identity)
         self._services = SystemServices(info, wall_ns=self._sources.wall_ns, next_seq=self._next_seq)
         self._expiries = list(dict.fromkeys(nodez.file_expiries(options)))
-        self._config = varz.ActiveConfig(
+        self._config = ActiveConfig(
             identity=plan.identity,
             options=options,
             ports=plan.ports,
@@ -132,71 +153,52 @@ class RouterEndpoints:
         """Encode the response to RELOAD. `error` is empty on success."""
         return self._services.status_response(error)
 
-    def _process_table(self) -> Mapping[str, Endpoint]:
-        def expvarz(request: Request) -> dict[str, Any]:
-            engine = self._sources.engine
-            return process.expvarz(
-                memory_bytes=self._usage.memory_bytes(),
-                argv=self._plan.argv,
-                totals=self._sources.totals(),
-                waiting_events=engine.pending_events(),
-                dropped_events=engine.dropped_events(),
-            )
+    def _expvarz(self, options: ExpvarzOptions, requester: Requester) -> process.Expvarz:
+        return process.expvarz(
+            memory_bytes=self._usage.memory_bytes(),
+            argv=self._plan.argv,
+            totals=self._sources.totals(),
+            waiting_events=self._sources.engine.pending_events(),
+            dropped_events=self._sources.engine.dropped_events(),
+        )
 
-        return {
-            "PROFILEZ": Endpoint(
-                self._profilez,
-                kind="ProfilezEventOptions",
-                field_types=process.PROFILEZ_OPTION_TYPES,
-            ),
-            "EXPVARZ": Endpoint(expvarz, kind="ExpvarzEventOptions"),
-            "IPQUEUESZ": Endpoint(
-                lambda request: process.ipqueuesz(),
-                kind="IpqueueszEventOptions",
-                field_types=process.IPQUEUESZ_OPTION_TYPES,
-            ),
-            "RAFTZ": Endpoint(
-                lambda request: process.raftz(), kind="RaftzEventOptions", field_types=process.RAFTZ_OPTION_TYPES
-            ),
-        }
-
-    def _profilez(self, request: Request) -> dict[str, Any] | None:
+    def _profilez(self, options: ProfilezOptions, requester: Requester) -> Profilez | None:
         """Return an error for an invalid request. Otherwise start the profile, which responds when it finishes."""
-        options, requester = request.options, request.requester
         if reason := process.validate_profile_request(options, is_trusted=requester.is_trusted):
-            return {"profile": None, "error": reason}
+            return Profilez(None, reason)
         self._sources.profile(requester, options)
         return None
 
-    def encode_response(self, data: dict[str, Any]) -> bytes:
+    def encode_response(self, data: object) -> bytes:
         """Encode a deferred response."""
         return self._services.data_response(data)
 
-    def _reload(self, request: Request) -> None:
+    def _reload(self, options: RequestOptions, requester: Requester) -> None:
         """Request a reload from the supervisor. The response is sent when it completes."""
-        self._sources.reload(request.requester)
+        self._sources.reload(requester)
 
-    def _idz(self, request: Request) -> dict[str, Any]:
+    def _idz(self, options: RequestOptions, requester: Requester) -> Idz:
         info = self._services.info
-        return {"name": info.name, "host": info.host, "id": info.id}
+        return Idz(info.name, info.host, info.id)
 
-    def _healthz(self, request: Request) -> dict[str, Any]:
-        options = self._config.options
+    def _healthz(self, options: HealthzOptions, requester: Requester) -> Healthz:
+        node = self._config.options
         ports = {
-            "websocket": options.websocket and options.websocket.port,
-            "server": options.port,
-            "leafnode": options.leafnodes and options.leafnodes.port,
+            "websocket": node.websocket and node.websocket.port,
+            "server": node.port,
+            "leafnode": node.leafnodes and node.leafnodes.port,
         }
         closed = [name for name, port in ports.items() if port] if self._sources.is_lame_duck() else []
-        return healthz.healthz(request.options, closed=closed)
+        fault = check_options(options) or check_listeners(closed)
+        return build_healthz(options, [fault] if fault else [])
 
-    def _serverz(self, request: Request) -> dict[str, Any]:
+    def _serverz(self, options: RequestOptions, requester: Requester) -> dict[str, list[ServerName]]:
         others = nodez.visible_servers(self._sources, self._config.options, cluster=self._services.info.cluster)
-        return {"servers": [{"id": server_id, "name": name} for server_id, name in others.items()]}
+        return {"servers": [ServerName(server_id, name) for server_id, name in others.items()]}
 
-    def _nodez(self, request: Request) -> object:
+    def _nodez(self, options: RequestOptions, requester: Requester) -> object:
         report = nodez.nodez(self._sources, self._config.options, self._expiries, supervisor_pid=self._plan.node_pid)
-        return msgspec.to_builtins(report)
+        return report
 
     def _resource_usage(self) -> varz.ResourceUsage:
         return varz.ResourceUsage(
@@ -206,7 +208,7 @@ class RouterEndpoints:
             usable_cores=usable_cores(),
         )
 
-    def _varz(self, request: Request) -> dict[str, Any]:
+    def _varz(self, options: RequestOptions, requester: Requester) -> varz.Varz:
         peers = self._sources.peers()
         return varz.varz(
             self._config,
@@ -223,7 +225,7 @@ class RouterEndpoints:
             ocsp_cache=self._sources.ocsp_cache(),
         )
 
-    def _statsz(self, request: Request) -> dict[str, Any]:
+    def _statsz(self, options: RequestOptions, requester: Requester) -> varz.Statsz:
         leafnode_accounts = {peer.account for peer in self._sources.leafnodes()}
         active = sum(view.connections > 0 or name in leafnode_accounts for name, view in self._sources.accounts())
         peers, clusters = self._sources.peers(), self._sources.clusters()
@@ -242,40 +244,33 @@ class RouterEndpoints:
     def _cluster(self) -> ClusterOptions:
         return self._config.options.cluster or ClusterOptions()
 
-    def _route_statistics(self, peers: Sequence[Peer]) -> list[dict[str, Any]]:
-        # Lazy import: only needed with routes.
-        from services.router.monitoring.pages import routez
+    def _route_statistics(self, peers: Sequence[Peer]) -> list[routez.RouteStat]:
 
         return routez.statistics(
-            routez.build_rows(peers, self._sources.engine.views, compression=self._cluster.compression.mode)
+            routez.build_rows(peers, self._sources.engine, compression=self._cluster.compression.mode)
         )
 
-    def _gateway_statistics(self, clusters: RemoteClusters) -> list[dict[str, Any]]:
-        # Lazy import: only needed with gateways.
-        from services.router.monitoring.pages.gatewayz import gateway_traffic
+    def _gateway_statistics(self, clusters: RemoteClusters) -> list[gatewayz.GatewayStat]:
 
-        return gateway_traffic(clusters, self._sources.engine.views.gateways())
+        return gatewayz.gateway_traffic(clusters, self._sources.engine.gateways())
 
-    def _routez(self, request: Request) -> dict[str, Any]:
+    def _routez(self, options: RoutezOptions, requester: Requester) -> routez.Routez:
         sources = self._sources
         peers = sources.peers()
         name = self._services.info.name
         if not peers:
-            return standalone.routez(server_id=sources.server_id, server_name=name, now_ns=sources.wall_ns())
-        # Lazy import: only needed with routes.
-        from services.router.monitoring.pages import routez
-        from services.router.monitoring.pages.connz import Clock
+            return routez.Routez(
+                server_id=sources.server_id, server_name=name, now=rfc3339(sources.wall_ns()), num_routes=0, routes=[]
+            )
 
-        clock = Clock(engine_ns=sources.engine.totals()["now_ns"], wall_ns=sources.wall_ns())
-        options, subs = request.options, dict[int, list[SubscriptionView]]()
-        if options.get("subscriptions") or options.get("subscriptions_detail"):
-            for sub in sources.engine.views.subscriptions([peer.cid for peer in peers]):
+        clock = Clock(engine_ns=sources.engine.now_ns(), wall_ns=sources.wall_ns())
+        subs = dict[int, list[SubscriptionView]]()
+        if options.subscriptions or options.subscriptions_detail:
+            for sub in sources.engine.subscriptions([peer.cid for peer in peers]):
                 subs.setdefault(sub.cid, []).append(sub)
-        interest = routez.Interest(
-            subs=subs, detailed=bool(options.get("subscriptions_detail")), account_name=sources.numbers.name
-        )
+        interest = routez.Interest(subs=subs, detailed=options.subscriptions_detail, account_name=sources.numbers.name)
         cluster = self._cluster
-        rows = routez.build_rows(peers, sources.engine.views, compression=cluster.compression.mode)
+        rows = routez.build_rows(peers, sources.engine, compression=cluster.compression.mode)
         return routez.routez(
             rows,
             clock,
@@ -285,54 +280,48 @@ class RouterEndpoints:
             interest=interest,
         )
 
-    def _account_leafz(self, request: Request) -> dict[str, Any]:
-        return self._leafz(Request(options={**request.options, "account": request.requester.account}))
+    def _account_leafz(self, options: LeafzOptions, requester: Requester) -> leafz.Leafz:
+        return self._leafz(replace(options, account=requester.account), requester)
 
-    def _leafz(self, request: Request) -> dict[str, Any]:
-        sources, options = self._sources, request.options
-        name = options.get("account", "")
+    def _leafz(self, options: LeafzOptions, requester: Requester) -> leafz.Leafz:
+        sources = self._sources
+        name = options.account
         peers = {peer.cid: peer for peer in sources.leafnodes() if not name or peer.account == name}
-        if not peers:
-            return standalone.leafz(server_id=sources.server_id, now_ns=sources.wall_ns())
-        # Lazy import: only needed with leafnodes.
-        from services.router.monitoring.pages import leafz
 
-        views = [view for view in sources.engine.views.leafnodes() if view.cid in peers]
-        modes = sources.engine.views.compressions([view.cid for view in views])
-        rows = [(peers[view.cid], view, mode) for view, mode in zip(views, modes, strict=True)]
-        subjects = None
-        if options.get("subscriptions"):
+        views = [view for view in sources.engine.leafnodes() if view.cid in peers]
+        modes = sources.engine.compressions([view.cid for view in views])
+        subjects: dict[int, list[str]] = {}
+        if options.subscriptions:
             subjects = {cid: list[str]() for cid in peers}
-            for sub in sources.engine.views.subscriptions(list(peers)):
+            for sub in sources.engine.subscriptions(list(peers)):
                 subjects[sub.cid].append(sub.subject.decode(errors="replace"))
-        return leafz.leafz(rows, server_id=sources.server_id, now_ns=sources.wall_ns(), subjects=subjects)
+        leafs = [
+            leafz.describe_leaf(peers[view.cid], view, mode=mode, subjects=subjects.get(view.cid))
+            for view, mode in zip(views, modes, strict=True)
+        ]
+        return leafz.Leafz(
+            server_id=sources.server_id, now=rfc3339(sources.wall_ns()), leafnodes=len(leafs), leafs=leafs
+        )
 
-    def _gatewayz(self, request: Request) -> dict[str, Any]:
+    def _gatewayz(self, options: GatewayzOptions, requester: Requester) -> gatewayz.Gatewayz:
         sources = self._sources
         clusters = sources.clusters()
-        page = standalone.gatewayz(server_id=sources.server_id, now_ns=sources.wall_ns())
+        page = gatewayz.Gatewayz(
+            server_id=sources.server_id, now=rfc3339(sources.wall_ns()), outbound_gateways={}, inbound_gateways={}
+        )
         if clusters is None:
             return page
-        # Lazy import: only needed with gateways.
-        from services.router.monitoring.pages import gatewayz
-        from services.router.monitoring.pages.connz import Clock
 
-        clock = Clock(engine_ns=sources.engine.totals()["now_ns"], wall_ns=sources.wall_ns())
+        clock = Clock(engine_ns=sources.engine.now_ns(), wall_ns=sources.wall_ns())
         names = gatewayz.AccountNames(
             all=tuple(sources.connect_handler.config.directory.accounts), by_number=sources.numbers.name
         )
-        listener = {"name": clusters.name} | varz.gateway_listener(self._config)
-        connections = gatewayz.gatewayz(request.options, clusters, sources.engine.views, names=names, clock=clock)
-        return {"server_id": page["server_id"], "now": page["now"]} | listener | connections
-
-    def _standalone(self, view: Callable[..., dict[str, Any]]) -> Callable[[Request], dict[str, Any]]:
-        def handle(request: Request) -> dict[str, Any]:
-            return view(server_id=self._sources.server_id, now_ns=self._sources.wall_ns())
-
-        return handle
+        listener = gateway_block(self._config, clusters)
+        page = replace(page, name=clusters.name, host=listener.host, port=listener.port)
+        return gatewayz.add_connections(page, options, clusters, sources.engine, names=names, clock=clock)
 
 
-def _no_jetstream(request: Request) -> None:
+def _no_jetstream(options: JszOptions, requester: Requester) -> None:
     raise EndpointError("jetstream not enabled")
 
 

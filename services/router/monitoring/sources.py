@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,9 +16,12 @@ from services.router.connections.metadata import (
     decode_metadata,
     pending_metadata,
 )
+from services.router.monitoring.pages.process import ProfilezOptions
+from services.router.monitoring.routers.node_counters import add_counters
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.views import AccountView, ConnectionView
+from services.shared.engine.native import ForwardingEngine
+from services.shared.engine.views import AccountView, ConnectionView, Totals
+from services.shared.system.jetstream_status import JetStreamSummary
 from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
@@ -48,9 +51,9 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     clusters: Callable[[], RemoteClusters | None]
     known_servers: Callable[[], Mapping[str, str]]
     reload: Callable[[Requester], None]
-    profile: Callable[[Requester, Mapping[str, Any]], None]
+    profile: Callable[[Requester, ProfilezOptions], None]
     is_lame_duck: Callable[[], bool]
-    jetstream_stats: Callable[[], dict[str, Any]] = dict
+    jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict
     cluster_of: Callable[[str], str] = lambda server_id: ""
     unreachable_routes: Callable[[], list[str]] = list
@@ -66,9 +69,9 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
         """Return all configured accounts in number order, or only the named one."""
         configured = self.connect_handler.config.directory.accounts
         if name:
-            views = self.engine.views.accounts(self.numbers.number(name)) if name in configured else []
+            views = self.engine.accounts([self.numbers.number(name)]) if name in configured else []
             return [(name, self.node_wide(name, view)) for view in views]
-        named = ((self.numbers.name(view.number), view) for view in self.engine.views.accounts())
+        named = ((self.numbers.name(view.number), view) for view in self.engine.accounts())
         return [(name, self.node_wide(name, view)) for name, view in named if name in configured]
 
     def node_wide(self, name: str, view: AccountView) -> AccountView:
@@ -87,12 +90,12 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
             self.known_servers()
         )
 
-    def totals(self) -> dict[str, int]:
+    def totals(self) -> Totals:
         """Return node-wide counters, including connections that closed before handover."""
         totals = self.engine.totals()
-        totals["total_connections"] += self.ring.handshake_failures
+        totals = replace(totals, total_conns=totals.total_conns + self.ring.handshake_failures)
         for counters in self.siblings():
-            totals |= {name: totals[name] + count for name, count in counters.totals.items()}
+            totals = add_counters(totals, counters.totals)
         return totals
 
     def metadata(self, view: ConnectionView) -> ConnectionMetadata:

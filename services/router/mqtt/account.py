@@ -18,7 +18,7 @@ from services.router.mqtt.settings import Settings
 from services.router.mqtt.store import SessionStore
 from services.router.mqtt.streams import open_streams
 from services.router.mqtt.sweeper import Sweeper
-from services.shared.engine.mqtt import MqttEngine
+from services.shared.engine.native import MqttEngine
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.quote import quote

@@ -14,7 +14,9 @@ from msgspec import Struct
 from services.router.mqtt.errors import RejectedError, StoreError
 from services.router.mqtt.settings import Settings
 from services.shared.engine.events import Delivery
-from services.shared.engine.mqtt import MqttEngine
+from services.shared.engine.messages import Message
+from services.shared.engine.native import MqttEngine
+from services.shared.net.replies import PendingRequests
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -46,7 +48,7 @@ _Response = TypeVar("_Response", bound=Response)
 
 def status(message: Delivery) -> bytes:
     """Return the code of a status message, or nothing."""
-    return message.data[9:12] if message.header_bytes and message.data.startswith(b"NATS/1.0 ") else b""
+    return message.headers[9:12] if message.headers.startswith(b"NATS/1.0 ") else b""
 
 
 def header(message: Delivery, name: bytes) -> bytes:
@@ -55,17 +57,11 @@ def header(message: Delivery, name: bytes) -> bytes:
     return rest.partition(b"\r\n")[0].strip() if found else b""
 
 
-class _Pending:
-    __slots__ = ("done", "is_last", "messages")
-
-    def __init__(self, is_last: Callable[[Delivery], bool]) -> None:
-        self.is_last = is_last
-        self.messages: list[Delivery] = []
-        self.done = trio.Event()
-
-
 class Client:
-    """`settings` is replaced on reload. JetStream requests are repeated, so they must be idempotent."""
+    """Sends requests in one account. It repeats those to JetStream, so they must be idempotent.
+
+    The owner replaces `settings` on a reload.
+    """
 
     def __init__(self, engine: MqttEngine, *, account: int, router_id: str, settings: Settings) -> None:
         self.settings = settings
@@ -73,18 +69,13 @@ class Client:
         self._account = account
         self._inbox = f"$MQTT.inbox.{router_id}."
         self._numbers = itertools.count()
-        self._pending: dict[bytes, _Pending] = {}
+        self._pending = PendingRequests[Delivery]()
         self._slots = trio.Semaphore(IN_FLIGHT_MAX)
         self._answered_at = -math.inf
         engine.subscribe(account, f"{self._inbox}*", tag=RESPONSE_TAG)
 
     def on_response(self, message: Delivery) -> None:
-        pending = self._pending.get(message.subject)
-        if pending is not None:
-            pending.messages.append(message)
-            if pending.is_last(message):
-                del self._pending[message.subject]
-                pending.done.set()
+        self._pending.deliver(message.subject, message)
 
     async def request(
         self, subject: str, payload: bytes, *, timeout_s: float, headers: bytes = b"", is_batch: bool = False
@@ -94,16 +85,14 @@ class Client:
         A batch ends with a status message.
         """
         reply = f"{self._inbox}{next(self._numbers)}".encode()
-        pending = self._pending[reply] = _Pending(lambda message: not is_batch or bool(status(message)))
-        self._engine.publish(
-            self._account, subject.encode(), payload=payload, reply=reply, headers=headers, tag=RESPONSE_TAG
-        )
-        try:
-            with trio.move_on_after(timeout_s):
-                await pending.done.wait()
-        finally:
-            self._pending.pop(reply, None)
-        return pending.messages if pending.done.is_set() and status(pending.messages[-1]) != b"503" else []
+
+        def is_last(message: Delivery) -> bool:
+            return not is_batch or bool(status(message))
+
+        with self._pending.expect(reply) as replies:
+            self._engine.publish(Message(self._account, subject.encode(), payload, reply, headers), tag=RESPONSE_TAG)
+            found = await replies.collect(timeout_s=timeout_s, is_last=is_last)
+        return found if found and is_last(found[-1]) and status(found[-1]) != b"503" else []
 
     async def retry(
         self,

@@ -16,15 +16,17 @@ from services.router.mqtt.ownership import Lease, wall_ms
 from services.router.mqtt.records import digest
 from services.router.mqtt.store import IN_FLIGHT
 from services.router.mqtt.subscriptions import SessionSubscriptions
-from services.shared.engine.events import (
+from services.shared.engine.mqtt import (
     MqttEvent,
-    MqttSessionEnded,
-    MqttSessionRequested,
-    MqttSubscribeReceived,
-    MqttUnsubscribeReceived,
+    SessionEnded,
+    SessionRequest,
+    SessionRequested,
+    SessionStart,
+    StoredSubscription,
+    SubscribeReceived,
+    UnsubscribeReceived,
 )
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.mqtt import MqttEngine, SessionStart
+from services.shared.engine.native import ForwardingEngine, MqttEngine
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -107,7 +109,7 @@ class Connection:
 
     @property
     def _has_ended(self) -> bool:
-        return any(isinstance(step, MqttSessionEnded) for step in self._steps)
+        return any(isinstance(step, SessionEnded) for step in self._steps)
 
     @property
     def _label(self) -> str:
@@ -129,16 +131,16 @@ class Connection:
 
     async def _take(self, step: Step) -> None:
         match step:
-            case MqttSessionRequested():
-                await self._start(step)
-            case MqttSessionEnded():
+            case SessionRequested():
+                await self._start(step.request)
+            case SessionEnded():
                 await self._end(step)
             case _ if self._subscriptions is None:
                 return
-            case MqttSubscribeReceived():
+            case SubscribeReceived():
                 granted = await self._subscriptions.subscribe(step.subscriptions, on_rejected=self._log_rejected)
-                self._context.mqtt.apply_change(self._cid, granted)
-            case MqttUnsubscribeReceived():
+                self._context.mqtt.apply_change(self._cid, [each.grant if each else None for each in granted])
+            case UnsubscribeReceived():
                 await self._subscriptions.unsubscribe(step.filters)
                 self._context.mqtt.apply_change(self._cid, ())
             case ConsumerDeleted():
@@ -149,7 +151,7 @@ class Connection:
     def _log_rejected(self, text: str, error: RejectedError) -> None:
         self._context.log.error(f"{self._label} - Cannot subscribe to {quote(text)}: {error}")
 
-    async def _start(self, request: MqttSessionRequested) -> None:
+    async def _start(self, request: SessionRequest) -> None:
         account = self.account
         await account.open()
         if self._has_ended:
@@ -172,7 +174,10 @@ class Connection:
             record_subject=account.store.prefix + IN_FLIGHT + self._key if request.expiry_s else "",
             record_headers=account.store.fence_headers(lease.fence),
             record=record,
-            subscriptions=subscriptions.entries(),
+            subscriptions=[
+                StoredSubscription(each.filter, each.options, each.identifier, each.grant)
+                for each in subscriptions.entries()
+            ],
         )
         self._context.mqtt.start_session(self._cid, start)
 
@@ -180,7 +185,7 @@ class Connection:
         await trio.sleep(UNCLAIMED_S)
         self._context.engine.close(self._cid, CloseReason.MQTT_STORAGE_FAILURE)
 
-    async def _end(self, ended: MqttSessionEnded) -> None:
+    async def _end(self, ended: SessionEnded) -> None:
         self._subscriptions = None
         if ended.failure:
             self.account.distrust_streams()

@@ -10,11 +10,10 @@ from typing import Final
 
 from services.router.mqtt.client import Client, Response
 from services.router.mqtt.errors import RejectedError
-from services.router.mqtt.records import digest
+from services.router.mqtt.records import Subscription, digest
 from services.router.mqtt.store import MEMBERS, Fence, SessionStore
 from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX
-from services.shared.engine.events import RequestedSubscription
-from services.shared.engine.mqtt import Subscription
+from services.shared.engine.mqtt import RequestedSubscription
 from services.shared.wire.jetstream_errors import ErrorCode
 
 SHARED_PREFIX: Final = "shared_"

@@ -16,7 +16,7 @@ from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.errors import ConflictError, RejectedError
 from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
 from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
-from services.shared.engine.events import MqttSessionRequested
+from services.shared.engine.mqtt import SessionRequest
 
 CLAIM_ATTEMPTS: Final = 10
 EVICTION_TIMEOUT_S: Final = 1.0
@@ -71,7 +71,7 @@ class Ownership:
         self._router_id = router_id
         self._publish_will = publish_will
 
-    async def claim(self, key: str, request: MqttSessionRequested) -> Claim:
+    async def claim(self, key: str, request: SessionRequest) -> Claim:
         """Take the session from any other router, and resume or replace it."""
         evicted = ""
         for _ in range(CLAIM_ATTEMPTS):
@@ -87,7 +87,7 @@ class Ownership:
                 evicted = ""
         raise ConflictError
 
-    async def _replace(self, key: str, request: MqttSessionRequested, old: State | None, *, seq: int) -> Claim:
+    async def _replace(self, key: str, request: SessionRequest, old: State | None, *, seq: int) -> Claim:
         now_ms = wall_ms()
         old = old and replace(old, closed_ms=old.closed_ms or now_ms)
         resumed = None if old is None or request.clean_start or old.is_expired(now_ms) else old

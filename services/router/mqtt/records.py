@@ -8,7 +8,7 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 
 from services.router.mqtt.errors import StoreError
-from services.shared.engine.mqtt import Subscription, Uint32
+from services.shared.engine.mqtt import Grant
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 FORMAT: Final = 1
@@ -16,6 +16,26 @@ NEVER_EXPIRES: Final = 0xFFFF_FFFF
 
 # A client can publish records, so every number is limited to what the engine and the timers accept.
 _Uint63: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+Uint32: TypeAlias = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
+
+
+class Subscription(Struct, frozen=True, kw_only=True):
+    """A subscription of a session.
+
+    `options` is the options byte of SUBSCRIBE. `number` is unique in the session. `consumer` is empty for QoS 0.
+    """
+
+    filter: str
+    options: Annotated[int, Meta(ge=0, le=0xFF)]
+    identifier: Uint32
+    subjects: tuple[str, ...]
+    is_shared: bool
+    number: Uint32
+    consumer: str
+
+    @property
+    def grant(self) -> Grant:
+        return Grant(self.number, self.consumer)
 
 
 class State(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -21,8 +21,10 @@ from services.router.mqtt.settings import compile_settings
 from services.router.mqtt.streams import MESSAGES, STREAMS
 from services.shared.config.options.mqtt import MqttOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery, MqttEvent, MqttSessionEnded, MqttSessionRequested
-from services.shared.engine.mqtt import MqttEngine, MqttSettings
+from services.shared.engine.events import Delivery, MqttStep
+from services.shared.engine.messages import Message
+from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
+from services.shared.engine.native import MqttEngine
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -84,14 +86,15 @@ class MqttService:
         for account in self._accounts.values():
             account.client.settings = compile_settings(options, account=account.name)
 
-    def on_event(self, event: MqttEvent) -> None:
-        if isinstance(event, MqttSessionEnded) and (outcome := self._wills.pop(event.cid, None)) is not None:
+    def on_event(self, step: MqttStep) -> None:
+        cid, event = step.cid, step.event
+        if isinstance(event, SessionEnded) and (outcome := self._wills.pop(cid, None)) is not None:
             outcome.send_nowait(event.failure)
             return
-        if isinstance(event, MqttSessionRequested):
+        if isinstance(event, SessionRequested):
             account = self._accounts.get(event.account) or self._add_account(event.account)
-            self._connections[event.cid] = Connection(self._context, account, cid=event.cid, client_id=event.client_id)
-        if (connection := self._connections.get(event.cid)) is not None:  # None if its first event failed
+            self._connections[cid] = Connection(self._context, account, cid=cid, client_id=event.request.client_id)
+        if (connection := self._connections.get(cid)) is not None:  # None if its first event failed
             connection.handle(event)
 
     def on_message(self, message: Delivery) -> bool:
@@ -151,7 +154,7 @@ class MqttService:
         async def release() -> None:
             with Boundary(self._core.log, "an MQTT take-over"):
                 await account.locks.evict(request.payload.decode(errors="replace"))
-                self._engine.publish(account.number, request.reply, payload=b"")
+                self._engine.publish(Message(account.number, request.reply))
 
         # The response has no permission check, so it may only go to another router.
         if b"$MQTT.inbox." in request.reply:

@@ -12,10 +12,9 @@ import msgspec
 from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.errors import RejectedError
 from services.router.mqtt.ownership import Lease
-from services.router.mqtt.records import FORMAT, SubscriptionList
+from services.router.mqtt.records import FORMAT, Subscription, SubscriptionList
 from services.router.mqtt.store import SUBSCRIPTIONS, SessionStore
-from services.shared.engine.events import RequestedSubscription
-from services.shared.engine.mqtt import Subscription
+from services.shared.engine.mqtt import RequestedSubscription
 
 
 class SessionSubscriptions:
@@ -87,7 +86,7 @@ class SessionSubscriptions:
             filter=request.filter,
             options=request.options,
             identifier=request.identifier,
-            subjects=request.subjects,
+            subjects=tuple(request.subjects),
             is_shared=request.is_shared,
             number=number,
             consumer=self._consumers.name(request, session_id=self._lease.state.id, number=number),

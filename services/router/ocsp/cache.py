@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from services.router.ocsp.responses import CertificateInfo, Response, Status
 from services.shared.config.options.tls import OcspCacheOptions
-from services.shared.engine.layers import S2Error, S2Session
+from services.shared.engine.native import S2Error, S2Session
 from services.shared.files.atomic_write import write_atomically
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.role_link.info import JetStreamInfo, RemoteCluster, RouterInfo, info_line
 from services.shared.wire.untrusted_json import decode_json
 

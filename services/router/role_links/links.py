@@ -13,8 +13,8 @@ from typing import Final, Protocol
 
 import trio
 
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import ConnectionKind
+from services.shared.engine.handover import ConnKind
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RolePlan
 from services.shared.role_link.dialer import REDIAL_S, LinkDialer
 from services.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
@@ -53,7 +53,7 @@ class RoleLinks:
         self._roles: dict[int, str] = {}
         self._dialed: dict[int, trio.Event] = {}
         self._handshakes = 0
-        self.handlers: dict[ConnectionKind, LinkHandler] = {}
+        self.handlers: dict[ConnKind, LinkHandler] = {}
 
     def start(self, nursery: trio.Nursery, *, fail: Callable[[str], None]) -> None:
         """Start accepting links. `fail` stops the router with a fatal error."""
@@ -187,7 +187,7 @@ class RoleLinks:
         return f"Role link to {self._roles[cid]}" if cid in self._roles else ""
 
 
-def _kind_of(role: str) -> ConnectionKind:
+def _kind_of(role: str) -> ConnKind:
     if role == JETSTREAM_ROLE:
         return "jetstream"
     return "sibling" if role.startswith(ROUTER_ROLE) else "link"

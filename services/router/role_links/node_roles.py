@@ -12,7 +12,7 @@ from services.router.system.service import SystemService
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.control import ControlChannel
 from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Logger

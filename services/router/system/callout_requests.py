@@ -19,6 +19,7 @@ from services.router.auth.result import Authorized, Delegate, Rejected
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
 from services.shared.process.role_plan import Identity
@@ -124,7 +125,7 @@ class CalloutRequests:
             headers = f"NATS/1.0\r\nNats-Server-Xkey: {self._identity.xkey}\r\n\r\n".encode()
             body = sealer.seal(body, nonce=os.urandom(NONCE_BYTES))
         # Not through SystemClient, whose trace would log the credentials.
-        self._engine.publish([(account, REQUEST_SUBJECT.encode(), inbox, len(headers), headers + body)])
+        self._engine.publish([Message(account, REQUEST_SUBJECT.encode(), body, inbox, headers)])
         return request
 
     def _encode(self, request: SentRequest) -> bytes:

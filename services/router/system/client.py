@@ -8,7 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.options.node import LogOptions
-from services.shared.engine.forwarding import EngineControl
+from services.shared.engine.messages import Message
+from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 from services.shared.wire.quote import quote
 
@@ -22,7 +23,7 @@ class SystemClient:
 
     __slots__ = ("_engine", "_log", "_options")
 
-    def __init__(self, *, engine: EngineControl, log: Logger, options: LogOptions) -> None:
+    def __init__(self, *, engine: ForwardingEngine, log: Logger, options: LogOptions) -> None:
         self._engine = engine
         self._log = log
         self._options = options
@@ -44,7 +45,7 @@ class SystemClient:
             payload = traced_payload(headers=headers, body=body, options=self._options)
             if payload:
                 self._log.trace(f"{PREFIX} {format_payload(payload)}")
-        self._engine.publish([(account, subject, reply, len(headers), headers + body)])
+        self._engine.publish([Message(account, subject, body, reply, headers)])
 
 
 def traced_payload(*, headers: bytes, body: bytes, options: LogOptions) -> bytes:

@@ -13,8 +13,7 @@ from services.router.auth.authenticate import AuthContext
 from services.router.auth.directory import ConnectionType
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.tls import TlsError
+from services.shared.engine.native import ForwardingEngine, TlsError
 from services.shared.net.tls import build_tls_server
 from services.shared.telemetry.log import Logger
 
@@ -27,7 +26,7 @@ def client_chain(engine: ForwardingEngine, context: AuthContext, *, options: Opt
     tls = _listener_tls(context.connection_type, options)
     if tls is None or not (tls.verify or tls.verify_and_map):
         return ()
-    presented = engine.views.peer_certificates([context.cid])[0]
+    presented = engine.peer_certificates([context.cid])[0]
     try:
         chain = _build_verifier(tls).verified_chain(presented)
     except (ValueError, TlsError) as error:

@@ -8,7 +8,7 @@ periodic events.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ from services.router.system.client import SystemClient
 from services.router.system.interest_cache import InterestCache
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.engine.events import Delivery
-from services.shared.engine.forwarding import EngineControl
+from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView
 from services.shared.system.events import (
     SHUTDOWN_WILDCARD,
@@ -35,6 +35,7 @@ from services.shared.system.events import (
 )
 from services.shared.system.heartbeat import AccountHeartbeats, Heartbeat
 from services.shared.system.known_servers import KnownServers, parse_sender
+from services.shared.system.server_info import ServerBlock
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -50,13 +51,14 @@ _EVENT_TAGS_END: Final = EVENT_TAGS + 2
 class EventSource(Struct, frozen=True, kw_only=True):
     """Callbacks that supply the content of events.
 
-    `account_stats` takes an account's name, view and leafnode count. `new_id` generates an event ID.
+    `account_stats` takes an account's name, view and leafnode count, and the `server` object.
+    `new_id` generates an event ID.
     """
 
     server_id: str
-    server_block: Callable[[], dict[str, Any]]
+    server_block: Callable[[], ServerBlock]
     statistics: Callable[[], bytes]
-    account_stats: Callable[[str, AccountView, int], dict[str, Any]]
+    account_stats: Callable[[str, AccountView, int, ServerBlock], object]
     new_id: Callable[[], str]
 
 
@@ -110,7 +112,7 @@ class SystemEvents:
         self,
         system_client: SystemClient,
         *,
-        engine: EngineControl,
+        engine: ForwardingEngine,
         numbers: AccountNumbers,
         source: EventSource,
         now_ns: int,
@@ -288,7 +290,7 @@ class SystemEvents:
         return self._views(names)
 
     def _views(self, names: Iterable[str]) -> dict[str, AccountView]:
-        views = self._engine.views.selected_accounts([self._numbers.number(name) for name in names])
+        views = self._engine.accounts([self._numbers.number(name) for name in names])
         return {(name := self._numbers.name(view.number)): self.node_wide(name, view) for view in views}
 
     def _publish_conns(
@@ -300,10 +302,10 @@ class SystemEvents:
         view = counts.pop(account, None)
         if view is None or self._account is None:
             return
-        event = self._source.account_stats(account, view, self.leafnode_count(account))
+        leafnodes = self.leafnode_count(account)
         for subject in self._account_subjects(account).conns:
             # Each message needs its own sequence number.
-            body = encode_json({**event, "server": self._source.server_block()})
+            body = encode_json(self._source.account_stats(account, view, leafnodes, self._source.server_block()))
             if subject in subscribed:
                 self._system_client.publish(account=self._account, subject=subject, body=body)
 
@@ -364,7 +366,7 @@ class SystemEvents:
         """Describe a client, or return None if it has closed and its close event has not arrived yet."""
         if connected.metadata:
             return describe_client(connected.cid, decode_metadata(connected.metadata))
-        views = self._engine.views.connections([connected.cid])
+        views = self._engine.connections([connected.cid])
         if views and views[0].metadata:
             return describe_client(connected.cid, decode_metadata(views[0].metadata))
         disconnects = (item for item in batch if isinstance(item, _Disconnected) and item.closed.cid == connected.cid)

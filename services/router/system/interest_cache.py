@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.engine.forwarding import EngineControl
+from services.shared.engine.native import ForwardingEngine
 
 CACHE_SIZE_MAX: Final = 4096
 """The cache is cleared when it exceeds this many subjects."""
@@ -20,7 +20,7 @@ class InterestCache:
 
     __slots__ = ("_account", "_engine", "_generation", "_no_interest")
 
-    def __init__(self, engine: EngineControl, *, account: int) -> None:
+    def __init__(self, engine: ForwardingEngine, *, account: int) -> None:
         self._engine = engine
         self._account = account
         self._generation = 0
@@ -34,7 +34,8 @@ class InterestCache:
         uncached = [subject for subject in subjects if subject not in self._no_interest]
         if not uncached:
             return set()
-        generation, results = self._engine.has_interest(self._account, uncached)
+        report = self._engine.has_interest(self._account, uncached)
+        generation, results = report.stamp, report.has_interest
         if generation != self._generation:
             self._no_interest.clear()
             self._generation = generation

@@ -7,7 +7,7 @@ requester's server publishes the metric.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 import trio
@@ -21,7 +21,7 @@ from services.router.system.peer_requests import PeerRequests
 from services.router.system.service_latency import STATUS_OK, Measurement, encode_metric
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.reply_hashes import server_hash
-from services.shared.engine.events import LatencySampled, RemoteRequestAnswered, Responder
+from services.shared.engine.events import LatencySampled, Outcome, RemoteRequestAnswered, Responder
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.json_text import encode_json
@@ -31,6 +31,13 @@ SUBJECT_PREFIX: Final = "$SYS.LATENCY.M2."
 WAIT_S: Final = 1.0
 """How long a half waits for the other. A leafnode with a system account of its own never sends one."""
 WAITING_MAX: Final = 16_384
+_STATUSES: Final[Mapping[Outcome, int]] = {
+    "responded": STATUS_OK,
+    "no_reply": 400,
+    "requester_gone": 408,
+    "no_responders": 503,
+    "timed_out": 504,
+}
 
 
 class _ResponderHalf(Struct, kw_only=True):
@@ -97,19 +104,19 @@ class LatencyReporter:
 
     def on_sampled(self, event: LatencySampled) -> None:
         """Handle the end of a tracked request that entered at this router."""
-        requestor, responder = event.requestor, event.responder
+        sample, responder = event.sample, event.responder
         measurement = Measurement(
-            status=event.status,
-            requestor=requestor.info,
-            requestor_rtt_ns=requestor.rtt_ns,
-            header=requestor.trace_headers,
+            status=_STATUSES[event.outcome],
+            requestor=sample.requestor,
+            requestor_rtt_ns=sample.rtt_ns,
+            header=sample.header,
             elapsed_ns=event.elapsed_ns,
             responder=self._encode_responder(responder) if responder else b"",
             responder_rtt_ns=responder.rtt_ns if responder else 0,
         )
         half = _RequesterHalf(event=event, measurement=measurement, completed_ns=time.time_ns())
-        if event.status == STATUS_OK and responder is None and self._is_listening:
-            self._match(_RequestKey(self._numbers.name(event.account), event.reply.decode(errors="replace")), half)
+        if event.outcome == "responded" and responder is None and self._is_listening:
+            self._match(_RequestKey(self._numbers.name(event.account), sample.reply.decode(errors="replace")), half)
         else:
             self._publish(half)
 
@@ -161,7 +168,7 @@ class LatencyReporter:
     def _publish(self, half: _RequesterHalf) -> None:
         with Boundary(self._log, "a service latency report"):
             body = encode_metric(half.measurement, metric_id=self._new_id(), now_ns=half.completed_ns)
-            self._system_client.publish(account=half.event.account, subject=half.event.results_subject, body=body)
+            self._system_client.publish(account=half.event.account, subject=half.event.sample.results, body=body)
 
     def _encode_responder(self, responder: Responder) -> bytes:
         if not responder.metadata:

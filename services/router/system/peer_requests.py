@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import itertools
-import math
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-import trio
-
 from services.router.system.client import SystemClient
 from services.shared.engine.events import Delivery
+from services.shared.net.replies import PendingRequests
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -29,7 +27,7 @@ class PeerRequests:
         self._log = log
         self._handlers: dict[int, Callable[[Delivery], None]] = {}
         self._request_ids = itertools.count()
-        self._waiting: dict[bytes, trio.MemorySendChannel[bytes]] = {}
+        self._pending = PendingRequests[bytes]()
         self._has_response_inbox = False
         self.server_id: Final = server_id
 
@@ -68,22 +66,14 @@ class PeerRequests:
         if not self._has_response_inbox:
             self._has_response_inbox = True
             self.serve(f"{self._inbox}.R.*", self._on_response)
-        reply, responses = f"{self._inbox}.R.{next(self._request_ids)}", list[bytes]()
-        self._waiting[reply.encode()], receiver = trio.open_memory_channel[bytes](math.inf)
-        self.send(subject, body, reply=reply)
-        try:
-            with trio.move_on_after(timeout_s):
-                async for response in receiver:
-                    responses.append(response)
-                    if is_last(response):
-                        break
-        finally:
-            del self._waiting[reply.encode()]
-        return responses
+        reply = f"{self._inbox}.R.{next(self._request_ids)}"
+        with self._pending.expect(reply.encode()) as replies:
+            self.send(subject, body, reply=reply)
+            return await replies.collect(timeout_s=timeout_s, is_last=is_last)
 
     def _on_response(self, event: Delivery) -> None:
-        if event.payload and (sender := self._waiting.get(event.subject)) is not None:
-            sender.send_nowait(event.payload)
+        if event.payload:
+            self._pending.deliver(event.subject, event.payload)
 
     def decode(self, payload: bytes, message_type: type[T]) -> T | None:
         """Decode another server's message, or return None if it is malformed. Any system user can send one."""

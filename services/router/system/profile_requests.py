@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import trio
 from msgspec import Struct
 
+from services.router.monitoring.pages.process import Profilez
 from services.shared.profiling.profiler import ProfileBusyError, Profiler
 from services.shared.system.requests import Requester
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
@@ -29,9 +28,7 @@ class ProfileRequests:
 
     __slots__ = ("_log", "_nursery", "_profiles", "_respond")
 
-    def __init__(
-        self, nursery: trio.Nursery, respond: Callable[[Requester, dict[str, Any]], None], *, log: Logger
-    ) -> None:
+    def __init__(self, nursery: trio.Nursery, respond: Callable[[Requester, Profilez], None], *, log: Logger) -> None:
         self._log = log
         self._nursery = nursery
         self._respond = respond
@@ -45,13 +42,13 @@ class ProfileRequests:
         try:
             profile = await self._collect(spec)
         except ProfileBusyError as error:
-            self._respond(requester, {"profile": None, "error": str(error)})
+            self._respond(requester, Profilez(None, str(error)))
             return
         except Exception as error:
             report_internal_error(self._log, "a profile request", error)
-            self._respond(requester, {"profile": None, "error": DESCRIPTION})
+            self._respond(requester, Profilez(None, DESCRIPTION))
             return
-        self._respond(requester, {"profile": b64encode(profile).decode(), "error": ""})
+        self._respond(requester, Profilez(profile, ""))
 
     async def _collect(self, spec: ProfileSpec) -> bytes:
         match spec.name:

@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 from msgspec import Struct
@@ -20,7 +20,6 @@ from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
 from services.router.system.internal_errors import INTERNAL_ERRORS_TAG, InternalErrorCounts
-from services.router.system.jetstream_stats import parse_jetstream_stats
 from services.router.system.limits.service import AccountLimits, Surroundings
 from services.router.system.limits.tracker import Links, PeerLinks
 from services.router.system.peer_requests import PeerRequests
@@ -30,12 +29,13 @@ from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemReq
 from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
-from services.shared.engine.handover import Handover
+from services.shared.engine.handover import Admission
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
-from services.shared.system.server_info import server_info
+from services.shared.system.jetstream_status import parse_jetstream_summary
+from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import encode_json
@@ -43,6 +43,7 @@ from services.shared.wire.json_text import encode_json
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
     from services.router.monitoring.endpoints import RouterEndpoints
+    from services.router.monitoring.pages.process import ProfilezOptions
     from services.router.monitoring.routers.siblings import Query, Report, Siblings
     from services.router.monitoring.sources import MonitoringSources
     from services.router.system.latency_reporter import LatencyReporter
@@ -220,7 +221,7 @@ class SystemService:
         self._limits.flush()
         self.events.flush(now_ns=time.monotonic_ns(), wall_ns=time.time_ns(), from_engine=from_engine)
 
-    def on_authorized(self, handover: Handover, account: str, previous_account: str) -> None:
+    def on_authorized(self, handover: Admission, account: str, previous_account: str) -> None:
         """Queue system events for an authorized client. `previous_account` is empty on its first CONNECT."""
         if previous_account and previous_account != account:
             self.events.account_changed(previous_account)
@@ -390,12 +391,12 @@ class SystemService:
                 body=self._load_endpoints().encode_reload_result(outcome.error),
             )
 
-    def _server_block(self) -> dict[str, Any]:
+    def _server_block(self) -> ServerBlock:
         """Build the `server` object for the next system message."""
         cluster = self._connect_handler.config.templates[ListenerKind.CLIENT].cluster
         if cluster != self._info.cluster:
             self._info = replace(self._info, cluster=cluster)
-        return self._info.to_json(seq=self._next_seq(), now_ns=time.time_ns())
+        return self._info.to_block(seq=self._next_seq(), now_ns=time.time_ns())
 
     def _encode_statsz(self) -> bytes:
         from services.shared.system.requests import ANONYMOUS
@@ -404,7 +405,7 @@ class SystemService:
         assert response is not None, "an unfiltered request must match this server"
         return response
 
-    def _account_stats(self, name: str, view: AccountView, leafnodes: int) -> dict[str, Any]:
+    def _account_stats(self, name: str, view: AccountView, leafnodes: int, server: ServerBlock) -> object:
         from services.router.monitoring.pages.accstatz import connections_event
 
         return connections_event(
@@ -414,22 +415,21 @@ class SystemService:
             leafnodes=leafnodes,
             event_id=unique_id(),
             now_ns=time.time_ns(),
-            server={},
+            server=server,
         )
 
-    def _start_profile(self, requester: Requester, options: Mapping[str, Any]) -> None:
+    def _start_profile(self, requester: Requester, options: ProfilezOptions) -> None:
         # Lazy import: only needed for PROFILEZ.
         from services.router.system.profile_requests import ProfileRequests, ProfileSpec
 
         if self._profiles is None:
             assert self._nursery is not None, "profile requested before start()"
             self._profiles = ProfileRequests(self._nursery, self._respond, log=self._log)
-        as_text = bool(options.get("debug"))
         self._profiles.start(
-            requester, ProfileSpec(name=options["name"], duration_ns=options.get("duration", 0), as_text=as_text)
+            requester, ProfileSpec(name=options.name, duration_ns=options.duration, as_text=bool(options.debug))
         )
 
-    def _respond(self, requester: Requester, data: dict[str, Any]) -> None:
+    def _respond(self, requester: Requester, data: object) -> None:
         self._system_client.publish(
             account=requester.number, subject=requester.reply, body=self._load_endpoints().encode_response(data)
         )
@@ -466,7 +466,7 @@ class SystemService:
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             internal_errors=self._internal_errors.by_role,
-            jetstream_stats=lambda: parse_jetstream_stats(self._jetstream_stats),
+            jetstream_stats=lambda: parse_jetstream_summary(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
         )
 

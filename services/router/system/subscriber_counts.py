@@ -72,16 +72,16 @@ class SubscriberCounts:
         if not is_valid_subject(query.subject):
             return b"0"
         account, is_literal = core.numbers.number(query.acc), is_valid_literal_subject(query.subject)
-        owners = {*core.engine.views.client_ids(account)}
+        owners = {*core.engine.client_ids(account)}
         owners.update(peer.cid for peer in self._layout.leafnodes() if not peer.spoke)
-        _, subscriptions = core.engine.views.subscription_page(
+        page = core.engine.subscription_page(
             account=account, test=query.subject.encode() if is_literal else None, offset=0, limit=_ALL
         )
         return b"%d" % sum(
             subscription.cid in owners
             and (not query.queue or subscription.queue == query.queue)
             and (is_literal or covers(query.subject, subscription.subject.decode(errors="replace")))
-            for subscription in subscriptions
+            for subscription in page.subscriptions
         )
 
     def _on_client_request(self, event: Delivery) -> None:

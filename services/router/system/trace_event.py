@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 import msgspec
 from msgspec import Struct, field
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from services.shared.engine.events import (
     EgressStep,
@@ -17,6 +17,7 @@ from services.shared.engine.events import (
     TraceIngress,
     TraceStep,
 )
+from services.shared.system.server_info import ServerBlock
 
 KINDS: Final = {"client": 0, "route": 1, "gateway": 2, "server": 3, "leafnode": 4}
 """The `kind` of each type of connection."""
@@ -91,13 +92,13 @@ def incomplete(reason: str) -> Step:
 def local_steps(event: MessageTraced, account_name: Callable[[int], str]) -> list[Step]:
     """Convert the steps that this router's engine recorded."""
     steps = [_convert(step, "" if step.account is None else account_name(step.account)) for step in event.steps]
-    return [*steps, incomplete(f"{event.omitted_steps} more steps")] if event.omitted_steps else steps
+    return [*steps, incomplete(f"{event.omitted} more steps")] if event.omitted else steps
 
 
 def _convert(step: TraceStep, account: str) -> Step:
     match step:
         case EgressStep():
-            kind, cid, name, error = step.connection
+            kind, cid, name, error = astuple(step.conn)
             return Egress(
                 kind=KINDS[kind],
                 cid=cid,
@@ -109,27 +110,27 @@ def _convert(step: TraceStep, account: str) -> Step:
                 error=error,
             )
         case StreamExportStep():
-            return StreamExport(acc=account, to=_text(step.to_subject))
+            return StreamExport(acc=account, to=_text(step.to))
         case ServiceImportStep():
-            return ServiceImport(acc=account, source=_text(step.from_subject), to=_text(step.to_subject))
+            return ServiceImport(acc=account, source=_text(step.source), to=_text(step.to))
 
 
 def encode_trace_event(
-    ingress: TraceIngress, steps: Sequence[Step], *, account: str, server: Mapping[str, object], arrived: str
+    ingress: TraceIngress, steps: Sequence[Step], *, account: str, server: ServerBlock, arrived: str
 ) -> bytes:
     """Encode a node's event. Steps without a timestamp get `arrived`."""
-    (kind, cid, name, error), subjects = ingress.connection, ingress.subjects
+    kind, cid, name, error = astuple(ingress.conn)
     events: list[Step] = [
-        Ingress(kind=KINDS[kind], cid=cid, name=name, acc=account, subj=_text(subjects.published), error=error)
+        Ingress(kind=KINDS[kind], cid=cid, name=name, acc=account, subj=_text(ingress.subject), error=error)
     ]
-    if subjects.mapped != subjects.published:
-        events.append(SubjectMapping(to=_text(subjects.mapped)))
+    if ingress.mapped != ingress.subject:
+        events.append(SubjectMapping(to=_text(ingress.mapped)))
     events += (replace(step, acc="") if isinstance(step, Egress) and step.acc == account else step for step in steps)
     hops = sum(isinstance(step, Egress) and bool(step.hop) for step in steps)
     return msgspec.json.encode(
         {
             "server": server,
-            "request": {"header": parse_headers(ingress.headers), "msgsize": ingress.size_bytes},
+            "request": {"header": parse_headers(ingress.header), "msgsize": ingress.bytes},
             **({"hops": hops} if hops else {}),
             "events": [replace(step, ts=step.ts or arrived) for step in events],
         }

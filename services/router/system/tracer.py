@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -13,6 +13,7 @@ from services.router.system.client import SystemClient
 from services.router.system.trace_event import Step, encode_trace_event, incomplete, local_steps
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.events import MessageTraced, TraceIngress, TraceReported, TracingRole
+from services.shared.system.server_info import ServerBlock
 from services.shared.wire.times import rfc3339
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -43,7 +44,7 @@ class Tracer:
         send_to_role: Callable[[int, bytes], None],
         system_client: SystemClient,
         numbers: AccountNumbers,
-        server: Callable[[], Mapping[str, object]],
+        server: Callable[[], ServerBlock],
     ) -> None:
         """`server` returns the `server` object for each event."""
         self._send_to_role = send_to_role
@@ -62,7 +63,7 @@ class Tracer:
         """Start a trace, or add a report to it."""
         if isinstance(event, MessageTraced):
             origin, steps = event.origin, local_steps(event, self._numbers.name)
-            size_bytes = len(steps) * STEP_BYTES + (len(origin.headers) if isinstance(origin, TraceIngress) else 0)
+            size_bytes = len(steps) * STEP_BYTES + (len(origin.header) if isinstance(origin, TraceIngress) else 0)
             trace = _Trace(origin=origin, steps=steps, awaited=event.awaited, started_ns=now_ns, size_bytes=size_bytes)
             self._pending[event.id] = trace
             self._pending_bytes += size_bytes
@@ -98,9 +99,7 @@ class Tracer:
             import gzip  # Lazy import: rarely used.
 
             headers, body = GZIP_HEADER, gzip.compress(body)
-        self._system_client.publish(
-            account=origin.account, subject=origin.subjects.destination, headers=headers, body=body
-        )
+        self._system_client.publish(account=origin.account, subject=origin.destination, headers=headers, body=body)
 
 
 def _read_report(steps: bytes) -> list[Step]:

@@ -15,7 +15,8 @@ import msgspec
 
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.messages import Message
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.control import ApplyJwts, ControlChannel, ReloadOutcome
 from services.shared.process.role_plan import RolePlan
 from services.shared.wire import internal_subjects as subjects
@@ -64,7 +65,7 @@ class AccountRelay:
 
     def handle_event(self, event: Delivery) -> bool:
         """Handle a `deliver` event. Return False if it is not from the resolver."""
-        tag, reply, body = event.tag, event.reply, event.data
+        tag, reply, body = event.tag, event.reply, event.payload
         if tag == _UP_TAG:
             if self._takes_updates:
                 self.synchronize()
@@ -93,4 +94,4 @@ class AccountRelay:
         self._channel.send(ApplyJwts(request_id=request_id, tokens=tokens))
 
     def _publish(self, subject: bytes, body: bytes) -> None:
-        self._engine.publish([(self._account, subject, b"", 0, body)])
+        self._engine.publish([Message(self._account, subject, body)])

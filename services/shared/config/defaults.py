@@ -2,35 +2,25 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from services.shared.config.options.node import Options
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
-_ZERO_IS_DEFAULT: Final = (
-    "host",
-    "port",
-    "max_control_line_bytes",
-    "max_payload_bytes",
-    "max_pending_bytes",
-    "max_closed_clients",
-    "ping_interval_ns",
-    "ping_max",
-    "write_deadline_ns",
-    "lame_duck_duration_ns",
-    "lame_duck_grace_ns",
-    "connect_error_reports",
-    "reconnect_error_reports",
-)
+_ZERO_IS_A_VALUE: Final = frozenset({"max_connections"})
 
 
 def with_defaults(options: Options) -> Options:
-    defaults = Options()
-    changed: dict[str, Any] = {name: getattr(defaults, name) for name in _ZERO_IS_DEFAULT if not getattr(options, name)}
+    """Return the options with the default of each top-level number or text that is zero or empty."""
+    changed: dict[str, object] = {
+        name: default
+        for name, default in asdict(Options()).items()
+        if default and type(default) in (int, str) and not getattr(options, name) and name not in _ZERO_IS_A_VALUE
+    }
     if options.tls is not None:
         changed["tls"] = _tls_with_defaults(options.tls)
     if options.websocket is not None and options.websocket.tls is not None:

@@ -1,12 +1,5 @@
-"""Typed interface to the native engine, `_native`.
+"""The interface to the engine.
 
-Calls work on batches. The control plane passes in rules and sockets, and polls for events.
-
-- `handover`, `rules`: connection settings, permissions, mappings and imports
-- `forwarding`, `manual`: the engine with and without a forwarding thread
-- `streams`: the JetStream worker thread
-- `events`, `stream_events`: what the two threads report
-- `mqtt`: MQTT sessions
-- `tls`, `layers`: TLS, S2 and WebSocket sessions
-- `views`, `explain`: monitoring data and routing explanations
+`native` is the extension module. `spec/generate.py` writes its type stubs and the modules with its types from the
+engine's Rust source. Only `documents`, `layers`, `limits` and `rules` are written by hand.
 """

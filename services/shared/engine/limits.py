@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.options.node import Options
-from services.shared.engine.handover import TimeoutOverrides
+from services.shared.engine.handover import Settings, TimeoutOverrides
 from services.shared.wire.times import format_go_duration
 
 _PINGS_MAX: Final = (1 << 32) - 1
@@ -19,35 +19,35 @@ def default_pending_bytes(memory_bytes: int) -> int:
     return memory_bytes // 4
 
 
-def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
+def engine_limits(options: Options, *, memory_bytes: int) -> Settings:
     """Build the engine's limits. By default, outbound buffers may use a quarter of `memory_bytes`.
 
     A node's routers share that budget. A fifth is reserved for overhead: fragmentation, in-flight copies and records of
     closed connections.
     """
     pending_total = (options.fleet.pending_bytes_max or default_pending_bytes(memory_bytes)) // options.fleet.routers
-    return {
-        "control_line_max": options.max_control_line_bytes,
-        "pending_max": options.max_pending_bytes,
-        "pending_total_max": pending_total - pending_total // 5,
-        "write_deadline_ns": options.write_deadline_ns,
-        "write_deadline": format_go_duration(options.write_deadline_ns),
-        "write_retry": options.write_timeout == "retry",
-        "ping_max": min(options.ping_max, _PINGS_MAX),
-        "sub_tokens_max": options.max_sub_tokens,
-        "trace": options.log.trace,
-        "trace_headers": options.log.trace_headers,
-        "trace_body_max": max(options.log.max_traced_msg_len, 0),
-        "no_stall": options.no_fast_producer_stall,
-        "match_cache": not options.no_sublist_cache,
-        "debug_events": options.log.debug,
-        "conns_max": max(options.max_connections, 0),
-        "siblings": options.fleet.routers > 1,
-        "routes": options.fleet.routers > 1
+    return Settings(
+        control_line_max=options.max_control_line_bytes,
+        pending_max=options.max_pending_bytes,
+        pending_total_max=pending_total - pending_total // 5,
+        write_deadline_ns=options.write_deadline_ns,
+        write_deadline=format_go_duration(options.write_deadline_ns),
+        write_retry=options.write_timeout == "retry",
+        ping_max=min(options.ping_max, _PINGS_MAX),
+        sub_tokens_max=options.max_sub_tokens,
+        trace=options.log.trace,
+        trace_headers=options.log.trace_headers,
+        trace_body_max=max(options.log.max_traced_msg_len, 0),
+        no_stall=options.no_fast_producer_stall,
+        match_cache=not options.no_sublist_cache,
+        debug_events=options.log.debug,
+        conns_max=max(options.max_connections, 0),
+        siblings=options.fleet.routers > 1,
+        routes=options.fleet.routers > 1
         or any(block is not None and block.port != 0 for block in (options.cluster, options.gateway)),
-        "gateways": options.gateway is not None and options.gateway.port != 0,
-        "resolves_accounts": options.operators.has_dynamic_resolver,
-    }
+        gateways=options.gateway is not None and options.gateway.port != 0,
+        resolves_accounts=options.operators.has_dynamic_resolver,
+    )
 
 
 def peer_timeouts(*, write_deadline_ns: int, write_timeout: str, ping_max: int = 0) -> TimeoutOverrides:

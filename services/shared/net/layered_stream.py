@@ -11,9 +11,10 @@ from typing import Final
 
 import trio
 
-from services.shared.engine.layers import Layers, S2Error, S2Session, WebsocketError, WebsocketSession
+from services.shared.engine.layers import Layers
+from services.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
 from services.shared.net.round_trips import allowance_s
-from services.shared.net.tls import ByteStream, SecureStream, TlsError, TlsSession, send_all, tls_handshake
+from services.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
 
 READ_BYTES: Final = 64 << 10
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from services.shared.engine.tls import spki_sha256
+from services.shared.engine.native import spki_sha256
 
 UNPINNED_TEXT: Final = "a reload has removed the certificate from pinned_certs during the handshake"
 

@@ -7,18 +7,13 @@ to the engine with its socket. The caller handles timeouts, closing and the orde
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from services.shared.config.options.tls import TlsOptions
-from services.shared.engine import tls
+from services.shared.engine.certificates import CertificatePair
+from services.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsServer, TlsSession
 from services.shared.net.handshake_batches import handshake_batches
 from services.shared.net.tls_files import load_pairs, load_roots
-
-TlsServer: TypeAlias = tls.TlsServer
-TlsClient: TypeAlias = tls.TlsClient
-TlsSession: TypeAlias = tls.TlsSession
-TlsConfigError: TypeAlias = tls.TlsConfigError
-TlsError: TypeAlias = tls.TlsError
 
 READ_BYTES: Final = 16_384
 """Large enough for a client's whole handshake flight."""
@@ -43,11 +38,15 @@ class TlsHandshakeError(Exception):
         self.notable = notable
 
 
+def _load_certificates(options: TlsOptions) -> list[CertificatePair]:
+    return [CertificatePair(pair.chain, pair.key) for pair in load_pairs(options)]
+
+
 def build_tls_server(options: TlsOptions) -> TlsServer:
     """Build a server configuration. Raise ValueError if the files or settings are unusable."""
     verify = options.verify or options.verify_and_map
-    return tls.TlsServer(
-        certificates=load_pairs(options),
+    return TlsServer(
+        certificates=_load_certificates(options),
         roots=load_roots(options) if verify or options.ca_file else [],
         system_roots=not options.ca_file,
         verify=verify,
@@ -63,8 +62,8 @@ def build_tls_client(options: TlsOptions) -> TlsClient:
 
     The client presents its certificate on request, and verifies the server unless `insecure` is set.
     """
-    return tls.TlsClient(
-        certificates=load_pairs(options),
+    return TlsClient(
+        certificates=_load_certificates(options),
         roots=load_roots(options) if not options.insecure or options.ca_file else [],
         system_roots=not options.ca_file,
         insecure=options.insecure,
@@ -101,12 +100,12 @@ async def _feed(stream: ByteStream, session: TlsSession, received: bytes) -> Non
             session.receive(received)
         else:  # The first flight causes the key exchange.
             await handshake_batches().run(lambda: session.receive(received))
-    except tls.TlsError as error:
+    except TlsError as error:
         try:
             await send_all(stream, session.take_output())
         except OSError:
             pass  # The peer disconnected before the alert was sent.
-        raise TlsHandshakeError(str(error), notable=not isinstance(error, tls.NotTlsError)) from error
+        raise TlsHandshakeError(str(error), notable=not isinstance(error, NotTlsError)) from error
     await send_all(stream, session.take_output())
 
 

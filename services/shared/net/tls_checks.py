@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
-    from services.shared.net.tls import TlsServer, TlsSession
+    from services.shared.engine.native import TlsServer, TlsSession
 
 LinkKind: TypeAlias = Literal["Client", "Router", "Gateway", "Leafnode"]
 """A kind of connection, as nats-server names it in logs and events."""

@@ -11,7 +11,8 @@ from typing import Final
 
 import trio
 
-from services.shared.engine.sampling import NativeSampler, next_tick
+from services.shared.engine.native import Profile as NativeSampler
+from services.shared.engine.native import profile_tick
 from services.shared.profiling.memory import memory_samples
 from services.shared.profiling.merged_stacks import format_threads, merge_samples
 from services.shared.profiling.pprof import Function, Location, Profile, Sample, ValueType, encode_pprof
@@ -111,7 +112,7 @@ class Profiler:
 
     def _on_sigprof(self, signum: int, frame: FrameType | None) -> None:
         if self._python_stacks is not None:
-            self._python_stacks[next_tick()] = _stack(frame)
+            self._python_stacks[profile_tick()] = _stack(frame)
 
 
 def _open(*, once: bool) -> NativeSampler:

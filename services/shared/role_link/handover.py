@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.engine.handover import ConnectionKind, Handover
+from services.shared.engine.handover import Admission, ConnKind
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import UNLIMITED_PAYLOAD, UNLIMITED_SUBSCRIPTIONS
 
 FIRST_LINK_CID: Final = 1 << 62
@@ -16,22 +17,16 @@ def is_link(cid: int) -> bool:
     return cid >= FIRST_LINK_CID
 
 
-def link_handover(cid: int, *, kind: ConnectionKind, account: int = 0) -> Handover:
+def link_handover(cid: int, *, kind: ConnKind, account: int = 0) -> Admission:
     """Build the handover for a role link: authenticated, trusted and without pings."""
-    return Handover(
+    return Admission(
         cid=cid,
         account=account,
         permissions=None,
-        verbose=False,
-        pedantic=False,
-        echo=False,
-        headers=True,
-        no_responders=True,
+        options=ProtocolOptions(headers=True, no_responders=True),
         payload_max=UNLIMITED_PAYLOAD,
         subs_max=UNLIMITED_SUBSCRIPTIONS,
         ping_interval_ns=0,
-        first_pong_info=b"",
-        metadata=b"",
         system=True,
         auth_timeout_ns=None,
         kind=kind,

@@ -14,7 +14,7 @@ def encode_response(text: bytes, *, request_headers: bytes) -> dict[str, bytes]:
     if not accepted:
         return {"headers": b"", "body": text}
     if b"snappy" in accepted or b"s2" in accepted:
-        from services.shared.engine.layers import S2Session
+        from services.shared.engine.native import S2Session
 
         return {"headers": _block(b"snappy"), "body": S2Session.encode_snappy(text)}
     if b"gzip" in accepted:

@@ -7,6 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
+from services.shared.system.server_info import ServerBlock
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.times import rfc3339
 
@@ -126,7 +127,7 @@ def event_header(kind: str, *, event_id: str, now_ns: int) -> dict[str, Any]:
     return {"type": kind, "id": event_id, "timestamp": rfc3339(now_ns)}
 
 
-def connect_event(client: EventClient, *, event_id: str, now_ns: int, server: Block) -> dict[str, Any]:
+def connect_event(client: EventClient, *, event_id: str, now_ns: int, server: ServerBlock) -> dict[str, Any]:
     """Build the event for an accepted connection."""
     return event_header(CLIENT_CONNECT, event_id=event_id, now_ns=now_ns) | {
         "server": server,
@@ -134,7 +135,7 @@ def connect_event(client: EventClient, *, event_id: str, now_ns: int, server: Bl
     }
 
 
-def disconnect_event(disconnection: Disconnection, *, event_id: str, server: Block) -> dict[str, Any]:
+def disconnect_event(disconnection: Disconnection, *, event_id: str, server: ServerBlock) -> dict[str, Any]:
     """Build the event for a closed or rejected connection."""
     return event_header(CLIENT_DISCONNECT, event_id=event_id, now_ns=disconnection.stopped_ns) | {
         "server": server,

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Generic, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from services.shared.process.garbage import gc_paused
-from services.shared.system.request_options import FILTERS, OptionsError, matches_filters, parse_request_options
-from services.shared.system.server_info import ServerInfo
-from services.shared.wire.json_text import encode_json, encode_large_json
+from services.shared.system.request_options import OptionsError, OptionsT, parse_request_options
+from services.shared.system.server_info import ServerBlock, ServerInfo
+from services.shared.wire.json_text import encode_json
 
 PING: Final = "$SYS.REQ.SERVER.PING"
 BAD_REQUEST: Final = 400
@@ -41,38 +41,32 @@ class Requester(Struct, frozen=True, kw_only=True):
 ANONYMOUS: Final = Requester()
 
 
-class Request(Struct, frozen=True, kw_only=True):
-    """A parsed request."""
-
-    options: Mapping[str, Any]
-    requester: Requester = ANONYMOUS
-
-
 DONE: Final = object()
 """Returned by a handler to report success without data."""
 
-Handler: TypeAlias = Callable[[Request], Any]
-"""Returns the response data, or None to send no response. May raise EndpointError."""
 
+class Endpoint(Struct, Generic[OptionsT], frozen=True):
+    """A system request endpoint."""
 
-class Endpoint(Struct, frozen=True):
-    """A system request endpoint.
-
-    - `field_types`: its options other than the filters, with their Go types.
-    - `kind`: the Go struct name used in errors.
-    - `wrapper`: the JSON key for the data; empty for no envelope.
-    - `reads_body`: if False, the request body is ignored.
-    - `needs_body`: empty or malformed requests get no response.
-    - `large`: responses may have thousands of entries.
-    """
-
-    handler: Handler
-    kind: str = "EventFilterOptions"
-    field_types: Mapping[str, str] = field(default_factory=dict)
+    handler: Callable[[OptionsT, Requester], object]
+    """Returns the response data, or None to send no response. May raise EndpointError."""
+    options: type[OptionsT]
     wrapper: str = "data"
+    """The JSON key of the data. Without one, the response has no envelope, and the request has no options."""
     reads_body: bool = True
     needs_body: bool = False
+    """An empty or malformed request gets no response."""
     large: bool = False
+    """A response may have thousands of entries."""
+
+
+EndpointTable: TypeAlias = Mapping[str, Endpoint[Any]]
+"""Endpoints by name."""
+
+
+class _Failure(Struct, frozen=True):
+    code: int
+    description: str
 
 
 def server_subjects(server_id: str, name: str) -> tuple[str, str]:
@@ -90,55 +84,41 @@ class SystemServices:
         self._wall_ns = wall_ns
         self._next_seq = next_seq
 
-    def handle(self, endpoint: Endpoint, body: bytes, requester: Requester = ANONYMOUS) -> bytes | None:
+    def handle(self, endpoint: Endpoint[OptionsT], body: bytes, requester: Requester = ANONYMOUS) -> bytes | None:
         """Return the response, or None if this server should not respond."""
         if not endpoint.wrapper:
-            bare = endpoint.handler(Request(options={}, requester=requester))
+            bare = endpoint.handler(endpoint.options(), requester)
             return None if bare is None else encode_json(bare)
+        if endpoint.needs_body and not body:
+            return None
         try:
-            options = self._read(endpoint, body)
+            options = parse_request_options(body if endpoint.reads_body else b"", endpoint.options)
         except OptionsError as error:
-            if endpoint.needs_body:
-                return None
-            return encode_json({"server": self.server_json(), "error": _error(BAD_REQUEST, str(error))})
-        info = self.info
-        if not matches_filters(
-            options, name=info.name, cluster=info.cluster, host=info.host, tags=info.tags, domain=info.domain
-        ):
+            return None if endpoint.needs_body else self.status_response(str(error), code=BAD_REQUEST)
+        if not options.selects(self.info):
             return None
         try:
             with gc_paused() if endpoint.large else nullcontext():
-                data = endpoint.handler(Request(options=options, requester=requester))
+                data = endpoint.handler(options, requester)
         except EndpointError as error:
-            extra = {} if endpoint.needs_body else {"data": None}
-            return encode_json({"server": self.server_json(), **extra, "error": _error(INTERNAL_ERROR, str(error))})
-        if data is DONE:
-            return encode_json({"server": self.server_json()})
+            if endpoint.needs_body:
+                return self.status_response(str(error))
+            return self._encode(data=None, error=_Failure(INTERNAL_ERROR, str(error)))
         if data is None:
             return None
-        write = encode_large_json if endpoint.large else encode_json
-        return write({"server": self.server_json(), endpoint.wrapper: data})
+        return self._encode() if data is DONE else self._encode(**{endpoint.wrapper: data})
 
     def status_response(self, error: str, *, code: int = INTERNAL_ERROR) -> bytes:
-        """Build the response for an asynchronous operation. `error` is empty on success."""
-        extra = {"error": _error(code, error)} if error else {}
-        return encode_json({"server": self.server_json(), **extra})
+        """Build a response without data. `error` is empty on success."""
+        return self._encode(error=_Failure(code, error)) if error else self._encode()
 
     def data_response(self, data: object) -> bytes:
         """Build the response for data produced asynchronously."""
-        return encode_json({"server": self.server_json(), "data": data})
+        return self._encode(data=data)
 
-    def _read(self, endpoint: Endpoint, body: bytes) -> dict[str, Any]:
-        if not endpoint.reads_body:
-            return {}
-        if endpoint.needs_body and not body:
-            raise OptionsError("request body is required")
-        return parse_request_options(body, kind=endpoint.kind, field_types={**FILTERS, **endpoint.field_types})
-
-    def server_json(self) -> dict[str, Any]:
+    def server_block(self) -> ServerBlock:
         """Return the `server` object with the next sequence number."""
-        return self.info.to_json(seq=self._next_seq(), now_ns=self._wall_ns())
+        return self.info.to_block(seq=self._next_seq(), now_ns=self._wall_ns())
 
-
-def _error(code: int, description: str) -> dict[str, Any]:
-    return {"code": code, "description": description}
+    def _encode(self, **fields: object) -> bytes:
+        return encode_json({"server": self.server_block(), **fields})

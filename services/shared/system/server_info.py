@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import asdict
@@ -24,6 +24,24 @@ def render_feature_flags(flags: FeatureFlags) -> dict[str, bool]:
     return asdict(flags) | {"js_raft_delete_range": True, "js_snapshot_sources": False}
 
 
+class ServerBlock(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The `server` object of one system message."""
+
+    name: str
+    host: str
+    id: str
+    cluster: str = ""
+    domain: str = ""
+    ver: str
+    tags: list[str] = []
+    metadata: dict[str, str] = {}
+    feature_flags: dict[str, bool]
+    jetstream: bool
+    flags: int
+    seq: int
+    time: str
+
+
 class ServerInfo(Struct, frozen=True, kw_only=True):
     """A server's description in system messages. `cluster` and `domain` are empty if unset."""
 
@@ -38,20 +56,23 @@ class ServerInfo(Struct, frozen=True, kw_only=True):
     jetstream: bool = False
     flags: int = 0
 
-    def to_json(self, *, seq: int, now_ns: int) -> dict[str, Any]:
+    def to_block(self, *, seq: int, now_ns: int) -> ServerBlock:
         """Return the `server` object for message number `seq`."""
-        block: dict[str, Any] = {"name": self.name, "host": self.host, "id": self.id}
-        if self.cluster:
-            block["cluster"] = self.cluster
-        if self.domain:
-            block["domain"] = self.domain
-        block["ver"] = COMPATIBLE_RELEASE
-        if self.tags:
-            block["tags"] = list(self.tags)
-        if self.metadata:
-            block["metadata"] = dict(self.metadata)
-        block["feature_flags"] = render_feature_flags(self.feature_flags)
-        return block | {"jetstream": self.jetstream, "flags": self.flags, "seq": seq, "time": rfc3339(now_ns)}
+        return ServerBlock(
+            name=self.name,
+            host=self.host,
+            id=self.id,
+            cluster=self.cluster,
+            domain=self.domain,
+            ver=COMPATIBLE_RELEASE,
+            tags=list(self.tags),
+            metadata=dict(self.metadata),
+            feature_flags=render_feature_flags(self.feature_flags),
+            jetstream=self.jetstream,
+            flags=self.flags,
+            seq=seq,
+            time=rfc3339(now_ns),
+        )
 
 
 def server_info(options: Options, identity: Identity) -> ServerInfo:

@@ -9,26 +9,31 @@ from __future__ import annotations
 import json
 from typing import Final
 
-_compact: Final = json.JSONEncoder(
-    ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=lambda raw: json.loads(bytes(memoryview(raw)))
-).encode
+import msgspec
+
 _ESCAPES: Final = tuple(
     (character.encode(), f"\\u{ord(character):04x}".encode()) for character in ("<", ">", "&", "\u2028", "\u2029")
 )
 
 
 def encode_json(value: object) -> bytes:
-    return _escape_html(_compact(value).encode(errors="replace"))
-
-
-def encode_large_json(value: object) -> bytes:
-    """Like `encode_json`, but ten times faster for thousands of entries. The first call takes 30 ms."""
-    import msgspec
-
+    """Encode structs, containers and scalars."""
     try:
         return _escape_html(msgspec.json.encode(value))
-    except UnicodeEncodeError:
-        return encode_json(value)  # Client names may be invalid UTF-8.
+    except UnicodeEncodeError:  # A client's name or a file name may be invalid UTF-8.
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=_to_plain)
+        return _escape_html(text.encode(errors="replace"))
+
+
+def merge_objects(*objects: bytes) -> bytes:
+    """Return one encoded JSON object with the fields of all of these, which have no white space around their braces."""
+    return b"{%b}" % b",".join([each[1:-1] for each in objects if each != b"{}"])
+
+
+def _to_plain(value: object) -> object:
+    if isinstance(value, msgspec.Raw):
+        return json.loads(bytes(memoryview(value)))
+    return msgspec.to_builtins(value, builtin_types=[msgspec.Raw])
 
 
 def json_number(value: float) -> int | float:

@@ -14,7 +14,7 @@ import msgspec
 
 from services.jetstream_node.api.handlers.stream_import import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
-from services.jetstream_node.schema.fields import JsonObject
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 from services.tools.command import CommandError

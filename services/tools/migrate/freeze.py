@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.fields import JsonObject
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import CommandError, progress

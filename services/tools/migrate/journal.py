@@ -7,8 +7,8 @@ from typing import Literal
 
 import msgspec
 
-from services.jetstream_node.schema.fields import JsonObject
 from services.shared.files.atomic_write import write_atomically
+from services.shared.wire.go_json.fields import JsonObject
 from services.tools.command import CommandError
 from services.tools.connection.jetstream import StreamState
 

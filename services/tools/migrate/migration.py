@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from services.jetstream_node.api.handlers.stream_import import ImportBatch
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote
 from services.tools.command import CommandError, progress
 from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState

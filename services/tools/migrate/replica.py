@@ -6,12 +6,12 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from services.jetstream_node.api.handlers.stream_import import ImportBatch
+from services.jetstream_node.api.handlers.stream_import import ImportBatch, RemovedRange
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
-from services.jetstream_node.schema.fields import JsonObject
-from services.shared.engine.archives import SequenceRange
+from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
+from services.shared.wire.go_json.fields import JsonObject
 from services.tools.command import progress
 from services.tools.connection.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import download_consumers, download_messages
@@ -35,9 +35,9 @@ async def copy_messages(source: JetStream, target: JetStream, stream: StreamInfo
     # An entry without a subject only advances the sequence past deleted messages.
     skip = encode_entry("", b"", seq=state.last_seq) if state.last_seq else b""
     front = state.first_seq - 1 if state.messages else state.last_seq
-    loaded = await target.load(name, ImportBatch(skip, [SequenceRange(1, front)]))
+    loaded = await target.load(name, ImportBatch(skip, [RemovedRange(1, front)]))
     if state.num_deleted and (loaded.messages != state.messages or stream.changes_by_itself):
-        gaps = await _find_gaps(source, stream)
+        gaps = [RemovedRange(gap.first, gap.last) for gap in await _find_gaps(source, stream)]
         for start in range(0, len(gaps), RANGES_PER_BATCH):
             loaded = await target.load(name, ImportBatch(remove=gaps[start : start + RANGES_PER_BATCH]))
     return loaded

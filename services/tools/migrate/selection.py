@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from services.jetstream_node.schema.fields import JsonObject
+from services.shared.wire.go_json.fields import JsonObject
 from services.tools.connection.jetstream import JetStream, StreamInfo
 
 MQTT_PREFIX: Final = "$MQTT_"

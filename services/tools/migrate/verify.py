@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
 from services.jetstream_node.backup.reader import Batch
-from services.shared.engine.archives import drop_origin_identities, join, summarize
+from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
 from services.tools.command import progress
 from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
@@ -44,12 +44,13 @@ class _Pass(NamedTuple):
 def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) -> Comparison:
     """Hash both sides up to `last_seq`."""
     sides = [
-        (batch.entries[: summarize(batch.entries, after=last_seq).start] for batch in side) for side in (source, target)
+        (batch.entries[: summarize_entries(batch.entries, after=last_seq).start] for batch in side)
+        for side in (source, target)
     ]
     buffers, hashes, count = [b"", b""], [hashlib.sha256(), hashlib.sha256()], 0
     while all(buffers := [buffer or next(side, b"") for buffer, side in zip(buffers, sides, strict=True)]):
-        joined = join(*buffers)
-        count += summarize(joined[0].matched).messages
+        joined = join_entries(*buffers)
+        count += summarize_entries(joined[0].matched).messages
         for index, side in enumerate(joined):
             hashes[index].update(side.matched)
             buffers[index] = buffers[index][side.consumed :]

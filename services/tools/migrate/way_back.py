@@ -13,10 +13,10 @@ from typing import IO, Final
 import msgspec
 
 from services.jetstream_node.backup.reader import rewrite_messages
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
-from services.shared.engine.archives import drop_origin_identities
+from services.shared.engine.native import drop_origin_identities
 from services.shared.process.command_line import ProgressBar
+from services.shared.wire.go_json.fields import JsonObject
 from services.tools.command import CommandError, progress
 from services.tools.connection.jetstream import READER_PREFIX, JetStream, StreamInfo
 from services.tools.migrate import freeze

@@ -268,7 +268,7 @@ async def test_outbound_leafnode_is_dialed_again(planted_server):
     [
         ("router.mqtt.ownership:Ownership.claim", "an MQTT session"),
         ("router.mqtt.account:open_streams", "the opening of an account's MQTT streams"),
-        ("router.mqtt.service:MqttService._add_account", "the router's handler of MqttSessionRequested"),
+        ("router.mqtt.service:MqttService._add_account", "the router's handler of SessionRequested"),
     ],
 )
 async def test_mqtt_session(planted_server, mqtt5, target, unit):
@@ -291,7 +291,7 @@ async def test_stored_mqtt_record(planted_server, mqtt5):
     ("target", "endpoint", "pattern"),
     [
         ("jetstream_node.api.serving.dispatcher:ApiDispatcher.execute", "STREAM.PURGE.S", "STREAM.PURGE.*"),
-        ("jetstream_node.api.serving.lock_scopes:LockScopes.choose", "STREAM.PURGE.S", "STREAM.PURGE.*"),
+        ("jetstream_node.api.serving.locks:LockScopes.choose", "STREAM.PURGE.S", "STREAM.PURGE.*"),
         ("jetstream_node.api.serving.dispatcher:ApiDispatcher.answer", "STREAM.NAMES", "STREAM.NAMES"),
     ],
 )

@@ -9,10 +9,10 @@ from collections import Counter
 import pytest
 import trio
 
-from bench.paused_thread import paused_thread
 from tests.kit.engine_reads import ask_control_plane, ask_engine, expect_same_answers, without_times
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JETSTREAM, header_block, jetstream_client
+from tests.kit.paused_thread import paused_thread
 from tests.kit.servers import ServerKind, running_server
 
 ACCOUNTS = """

@@ -12,15 +12,15 @@ import msgspec
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.backup.archive import END, MAGIC, encode_entry
+from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.rpc import messages as rpc
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage import commands, queries
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.wire import internal_subjects
+from services.shared.wire.go_json.encoding import to_json
 from tests.fuzz.live.connection import Message
 from tests.fuzz.live.setups import CLUSTER, Json, Setup
 from tests.kit.warm_starts import REPOSITORY
@@ -104,7 +104,7 @@ def api_requests() -> Iterator[Sample]:
     api = "$JS.API"
     for name, config in STREAMS.items():
         yield sample(f"{api}.STREAM.UPDATE.{name}", {"name": name, **config}, bodies.StreamConfigRequest)
-        yield sample(f"{api}.STREAM.INFO.{name}", {"subjects_filter": ">"}, queries.Info)
+        yield sample(f"{api}.STREAM.INFO.{name}", {"subjects_filter": ">"}, bodies.StreamInfoOptions)
     for config in ({}, STREAMS["MIR"], STREAMS["SRC"], {"sources": [{"name": "S", "external": {"api": "ext.API"}}]}):
         yield sample(f"{api}.STREAM.CREATE.NEW", {"name": "NEW", **config}, bodies.StreamConfigRequest)
         yield sample(f"{api}.STREAM.DELETE.NEW")
@@ -120,9 +120,9 @@ def api_requests() -> Iterator[Sample]:
     yield sample(f"{api}.CONSUMER.RESET.S.C", {"seq": 1}, bodies.Reset)
     yield sample(f"{api}.CONSUMER.LIST.S", {"offset": 0}, bodies.ConsumerList)
     yield sample(f"{api}.STREAM.LIST", {"subject": "s.a"}, bodies.StreamList)
-    yield sample(f"{api}.STREAM.PURGE.S", {"filter": "s.b", "keep": 1}, commands.Purge)
-    yield sample(f"{api}.STREAM.MSG.DELETE.S", {"seq": 2}, commands.DeleteMessage)
-    yield sample(f"{api}.STREAM.MSG.GET.S", {"next_by_subj": "s.*", "seq": 1}, queries.Message)
+    yield sample(f"{api}.STREAM.PURGE.S", {"filter": "s.b", "keep": 1}, bodies.Purge)
+    yield sample(f"{api}.STREAM.MSG.DELETE.S", {"seq": 2}, bodies.DeleteMessage)
+    yield sample(f"{api}.STREAM.MSG.GET.S", {"next_by_subj": "s.*", "seq": 1}, bodies.GetMessage)
     yield sample(f"{api}.STREAM.SNAPSHOT.S", {"deliver_subject": "deliver.backup", "chunk_size": 1024}, bodies.Snapshot)
     yield sample(f"{api}.STREAM.RESTORE.R", {"config": {"name": "R"}, "state": {"last_seq": 2}}, bodies.Restore)
     yield sample(f"{api}.STREAM.LEADER.STEPDOWN.WQ", {"placement": {"preferred": "nobody"}}, bodies.StepDown)
@@ -156,8 +156,8 @@ def stream_messages() -> Iterator[Sample]:
     }
     yield sample("$JS.API.CONSUMER.MSG.NEXT.S.C", pull)
     yield sample("$JS.API.CONSUMER.MSG.NEXT.S.O", {**pull, "group": "g", "id": "", "min_pending": 0, "priority": 0})
-    yield sample("$JS.API.DIRECT.GET.S", {"seq": 1, "batch": 3, "next_by_subj": "s.*"}, queries.Message)
-    yield sample("$JS.API.DIRECT.GET.S", {"multi_last": ["s.>"], "up_to_time": NOW}, queries.Message)
+    yield sample("$JS.API.DIRECT.GET.S", {"seq": 1, "batch": 3, "next_by_subj": "s.*"}, bodies.GetMessage)
+    yield sample("$JS.API.DIRECT.GET.S", {"multi_last": ["s.>"], "up_to_time": NOW}, bodies.GetMessage)
     yield sample("$JS.API.DIRECT.GET.S.s.a")
     yield sample(
         "$JS.EVENT.ADVISORY.CONSUMER.DELETED.$MQTT_msgs.c", {"stream": "$MQTT_msgs", "consumer": "c", "domain": ""}
@@ -223,8 +223,8 @@ def cluster_messages(setup: Setup, announcement: Json, group: int) -> Iterator[S
             rpc.GetUsage(),
             rpc.GetTerm(),
             rpc.GetConsumers(),
-            rpc.RestoreConsumer(commands.CreateConsumer("R", ConsumerConfig(durable_name="R"), NOW)),
-            rpc.RestoreConsumer(commands.SetState("C", CONSUMER_STATE)),
+            rpc.RestoreConsumer(CreateStep("R", ConsumerConfig(durable_name="R"), NOW)),
+            rpc.RestoreConsumer(PositionStep("C", CONSUMER_STATE)),
         ],
         META: [
             rpc.Commit(entries.CreateStream(app, config, NOW, (node,), ((node, announcement["life"]),))),
@@ -238,7 +238,7 @@ def cluster_messages(setup: Setup, announcement: Json, group: int) -> Iterator[S
             valid = sample(subjects.rpc, envelope | {"group": number, "do": to_json(call)}, rpc.RpcRequest)
             yield valid
             if isinstance(call, rpc.Commit | rpc.RestoreConsumer):
-                inner = call.entry if isinstance(call, rpc.Commit) else call.command
+                inner = call.entry if isinstance(call, rpc.Commit) else call.step
                 yield Sample(
                     valid.message, type(inner), ("do", call.__struct_config__.tag, inner.__struct_config__.tag)
                 )

@@ -201,7 +201,6 @@ class Session:
     def _discover(self) -> None:
         """Ask the router for its own subscriptions, and a route or a leafnode for those of the JetStream role."""
         listed = self._ask_node(b"SUBSZ", {"subscriptions": True, "limit": 100_000})["data"]["subscriptions_list"]
-        tables = (calls.META_LEADER_ENDPOINTS, calls.STREAM_LEADER_ENDPOINTS, calls.SYSTEM_ENDPOINTS)
         for name in ("APP", "SYS"):
             account = self.setup.account(name)
             found = {
@@ -209,7 +208,7 @@ class Session:
                 for entry in listed
                 if entry["account"] == account and not 0 < entry["cid"] < FIRST_LINK_CID
             }
-            found |= {b"$JS.API." + endpoint.encode() for table in tables for endpoint in table}
+            found |= {b"$JS.API." + endpoint.pattern.encode() for endpoint in calls.ENDPOINTS}
             if name == "SYS" and self.setup.has_separate_roles:
                 found.add(internal_subjects.account_updates(JETSTREAM_ROLE).encode())
             found |= self._advertised(name)

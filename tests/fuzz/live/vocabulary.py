@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from functools import cache
 
+from services.shared.system.request_options import RequestOptions
+from services.shared.wire.go_json.fields import Uint64, list_fields
 from tests.kit.warm_starts import REPOSITORY
 
 
@@ -24,8 +27,11 @@ def header_names() -> list[bytes]:
 @cache
 def request_options() -> list[tuple[str, str]]:
     """Return the name and Go type of each option of a `$SYS.REQ` request."""
-    declared = _find(rb'"([\w-]+": "(?:string|bool|int|uint64|map|\[\]string))[:"]', "services/**/*.py")
-    return [(name, kind) for name, _, kind in (each.decode().partition('": "') for each in declared)]
+    for module in ("router.monitoring.endpoints", "shared.system.jetstream_status"):
+        importlib.import_module(f"services.{module}")
+    names = {str: "string", bool: "bool", int: "int", list: "[]string", dict: "map"}
+    fields = (each for kind in RequestOptions.__subclasses__() for each in list_fields(kind))
+    return sorted({(each.key, "uint64" if each.annotation == Uint64 else names[type(each.omitted)]) for each in fields})
 
 
 @cache

@@ -14,12 +14,11 @@ import msgspec
 
 from services.jetstream_node.api.handlers.stream_import import ImportBatch, decode_import
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, build_restore_commands, build_set_state_command
+from services.jetstream_node.backup.consumers import SavedConsumer, build_position_step, build_restore_steps
 from services.jetstream_node.backup.loader import find_source_positions
 from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError
-from services.shared.engine.archives import summarize
-from services.shared.engine.layers import S2Session
+from services.shared.engine.native import S2Session, summarize_entries
 from tests.fuzz.keys import NOW_NS, encode
 from tests.fuzz.mutations import mutate_binary
 from tests.fuzz.parsers import jetstream
@@ -79,9 +78,9 @@ def read_backup(plain: bytes) -> dict[str, SavedConsumer]:
 
 
 def use_batch(batch: ImportBatch) -> None:
-    summarize(batch.entries)
+    summarize_entries(batch.entries)
     msgspec.json.encode(
-        [batch.remove, *(build_set_state_command(name, state) for name, state in batch.consumers.items())]
+        [batch.remove, *(build_position_step(name, state).to_command() for name, state in batch.consumers.items())]
     )
 
 
@@ -91,7 +90,7 @@ def build_parsers(stack: ExitStack) -> Iterator[Parser[Any]]:
     def restore_consumers(consumers: dict[str, SavedConsumer]) -> None:
         store.replace_stream(STREAM)
         with suppress(ApiError):  # The restore fails with this error.
-            for command in build_restore_commands(consumers, STREAM, now=TIME):
+            for command in build_restore_steps(consumers, STREAM, now=TIME):
                 store.call(command)
 
     backup = partial(Parser, errors=(ValueError, OSError), use=restore_consumers, gate_cases=200)

@@ -30,7 +30,9 @@ from services.shared.config.reload.diff import diff_options
 from services.shared.config.units import DurationError, parse_duration_ns, parse_integer
 from services.shared.config.urls.leafnodes import parse_leaf_url
 from services.shared.config.urls.routes import parse_route_url
-from services.shared.engine.rules import compile_imports, compile_mappings, compile_permissions
+from services.shared.engine.native import Imports
+from services.shared.engine.rule_specs import StreamImportSpec
+from services.shared.engine.rules import compile_mappings, compile_permissions
 from services.shared.process.control import Reload, encode_record
 from services.shared.subjects.transform import find_import_error, find_transform_error
 from services.shared.telemetry.syslog import SyslogUrlError, parse_target
@@ -245,5 +247,7 @@ def _value_parsers() -> Iterator[Parser[Any]]:
     yield transform(
         name="import_transform",
         parse=check_import,
-        use=lambda subjects: compile_imports(name=b'"A"', server=b'"S"', streams=[(1, *subjects, False)], services=[]),
+        use=lambda subjects: Imports(
+            name=b'"A"', server=b'"S"', streams=[StreamImportSpec(1, *subjects, False)], services=[]
+        ),
     )

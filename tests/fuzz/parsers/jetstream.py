@@ -16,27 +16,29 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request_info import parse_client, parse_requester_account
 from services.jetstream_node.api.serving import request_handoff
+from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.consumers import validation as consumers
 from services.jetstream_node.consumers.dead_letters import parse_target
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement, decode_announcement
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode, decode_optional, from_json, is_empty
-from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.identity import parse_identity
-from services.jetstream_node.storage import commands, queries
 from services.jetstream_node.storage.node_file import parse_node_file
 from services.jetstream_node.streams import validation as streams
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.json_text import encode_json, encode_large_json
+from services.shared.engine import commands, queries
+from services.shared.wire.go_json.decoding import from_json
+from services.shared.wire.go_json.encoding import to_json
+from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import decode_json, parse_json
 from tests.fuzz.keys import encode
 from tests.fuzz.runner import Parser
@@ -124,11 +126,11 @@ CONSUMERS: Final = (
     },
 )
 STORE_REQUESTS: Final = (
-    (queries.Info, {"offset": 1, "deleted_details": True, "subjects_filter": "origin.*"}),
-    (queries.Message, {"seq": 1, "next_by_subj": "origin.>", "no_hdr": True}),
-    (queries.Message, {"start_time": TIME, "last_by_subj": "", "multi_last": ["a"], "up_to_time": TIME, "batch": 0}),
-    (commands.Purge, {"seq": 0, "filter": "origin.*", "keep": 1}),
-    (commands.DeleteMessage, {"seq": 1, "no_erase": True}),
+    (bodies.StreamInfoOptions, {"offset": 1, "deleted_details": True, "subjects_filter": "origin.*"}),
+    (bodies.GetMessage, {"seq": 1, "next_by_subj": "origin.>", "no_hdr": True}),
+    (bodies.GetMessage, {"start_time": TIME, "last_by_subj": "", "multi_last": ["a"], "up_to_time": TIME, "batch": 0}),
+    (bodies.Purge, {"seq": 0, "filter": "origin.*", "keep": 1}),
+    (bodies.DeleteMessage, {"seq": 1, "no_erase": True}),
 )
 OTHER_REQUESTS: Final = (
     (bodies.StreamNames, {"offset": 1, "subject": "origin.*"}),
@@ -196,9 +198,7 @@ def validate_consumer(body: bytes) -> ConsumerConfig:
 
 def check_response(config: JsonObject) -> None:
     """Clients must be able to parse the times in a configuration. Python has no year 0, so use another leap year."""
-    for text in re.findall(
-        rb'"(?:opt_start_time|pause_until)":"([^"]+)"', encode_large_json(config | {"metadata": {}})
-    ):
+    for text in re.findall(rb'"(?:opt_start_time|pause_until)":"([^"]+)"', encode_json(config | {"metadata": {}})):
         datetime.fromisoformat(re.sub("^0000", "2000", text.decode()))
 
 
@@ -261,18 +261,18 @@ def build_parsers(stack: ExitStack) -> Iterator[Parser[Any]]:
 
     def create_stream(config: StreamConfig) -> None:
         commit(entries.CreateStream("A", config, TIME))
-        check_response(render_config(config, versions=True))
+        check_response(json.loads(bytes(encode_config(config, versions=True))))
         store.replace_stream(config)
-        store.call(queries.Info())
+        store.call(queries.InfoRequest())
 
     def create_consumer(config: ConsumerConfig) -> None:
-        check_response(render_config(config, versions=True))
-        origin.call(commands.CreateConsumer("C", config, TIME))
+        check_response(json.loads(bytes(encode_config(config, versions=True))))
+        origin.call(CreateStep("C", config, TIME).to_command())
         origin.call(commands.DeleteConsumer("C"))
 
-    def call_store(call: Any) -> None:
+    def call_store(body: Any) -> None:
         with suppress(ApiError):  # The client gets the store's refusal.
-            origin.call(call)
+            origin.call(body.to_call())
 
     api = partial(Parser, errors=(ApiError,))
     configs = [encode({"name": "S", "storage": "memory", **fields}) for fields in STREAMS]
@@ -306,8 +306,8 @@ def _node_parsers() -> Iterator[Parser[Any]]:
         *map(messages.Commit, ENTRIES[4:6]),
         messages.GetInfo(TIME, True),
         messages.GetUsage(),
-        messages.RestoreConsumer(commands.CreateConsumer("C", ConsumerConfig(durable_name="C"), TIME)),
-        messages.RestoreConsumer(commands.SetState("C", {"delivered": {"stream_seq": 1}})),
+        messages.RestoreConsumer(CreateStep("C", ConsumerConfig(durable_name="C"), TIME)),
+        messages.RestoreConsumer(PositionStep("C", {"delivered": {"stream_seq": 1}})),
     )
     requests = [messages.RpcRequest(group=0, meta_index=1, call=to_json(call), sender=1, meta_id=1) for call in calls]
     yield Parser(

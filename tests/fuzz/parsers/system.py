@@ -27,11 +27,12 @@ from services.router.mqtt.errors import StoreError
 from services.router.mqtt.records import State, SubscriptionList, decode_record
 from services.router.system.trace_event import parse_headers
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.limits import engine_limits
-from services.shared.engine.mqtt import MqttEngine, SessionStart
+from services.shared.engine.mqtt import SessionStart
+from services.shared.engine.native import ForwardingEngine, MqttEngine
 from services.shared.system.known_servers import parse_sender
-from services.shared.system.request_options import FILTERS, OptionsError, matches_filters, parse_request_options
+from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
+from services.shared.system.server_info import ServerInfo
 from services.shared.wire.json_text import encode_json
 from services.tools.redrive.letters import StoredMessage, parse_letter
 from tests.fuzz.engine import IDENTITY
@@ -39,7 +40,7 @@ from tests.fuzz.keys import encode
 from tests.fuzz.mutations import mutate_bytes
 from tests.fuzz.runner import Parser, split_randomly
 
-OPTION_TYPES: Final = {**FILTERS, **connz.OPTION_TYPES, **subsz.OPTION_TYPES, **accstatz.OPTION_TYPES}
+SERVER: Final = ServerInfo(name="n", cluster="C", host="h", id="N", tags=("a",), domain="d", metadata={})
 OPTIONS: Final = (
     {"server_name": "n", "cluster": "C", "host": "h", "exact_match": True, "tags": ["a"], "domain": "d"},
     {"sort": "rtt", "auth": True, "offset": 1, "limit": 2, "cid": 3, "state": 1, "user": "u", "accounts": ["A"]},
@@ -81,13 +82,17 @@ DEAD_LETTER: Final = b"NATS/1.0\r\n%bNatsfleet-Original-Nats-Msg-Id: 1\r\nA: b\r
 )
 
 
-def parse_options(body: bytes) -> dict[str, Any]:
+def parse_options(body: bytes) -> list[RequestOptions]:
     MergedRequest("CONNZ", body)
-    return parse_request_options(body, kind="Options", field_types=OPTION_TYPES)
+    return [
+        parse_request_options(body, kind)
+        for kind in (connz.ConnzOptions, subsz.SubszOptions, accstatz.AccountStatzOptions)
+    ]
 
 
-def use_options(options: dict[str, Any]) -> None:
-    matches_filters(options, name="n", cluster="C", host="h", tags=("a",), domain="d")
+def use_options(options: list[RequestOptions]) -> None:
+    for each in options:
+        each.selects(SERVER)
     encode_json(options)
 
 

@@ -26,13 +26,13 @@ def run_router(options: Options, meter: Meter, change: Callable[[LiveConfig], ob
 
     def start() -> RouterCore:
         core = build_core(plan, Logger(lambda level, text: None), entropy=bytes(ENTROPY_BYTES))
-        core.engine.views.connections(())  # waits for the engine's thread
+        core.engine.connections(())  # waits for the engine's thread
         return core
 
     def run() -> None:
         core = meter.run("start", start)
         try:
-            meter.run("change", lambda: (change(LiveConfig(plan, core)), core.engine.views.connections(())))
+            meter.run("change", lambda: (change(LiveConfig(plan, core)), core.engine.connections(())))
         finally:
             core.engine.stop()
 

@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-from services.shared.engine.handover import Handover
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.manual import ManualEngine
-from services.shared.engine.rules import Imports, compile_imports
+from services.shared.engine.handover import Admission, ConnectOptions
+from services.shared.engine.native import Imports
+from services.shared.engine.rule_specs import ServiceImportSpec
 from tests.kit.config_files import options
 from tests.kit.growth import Meter, assert_linear
+from tests.kit.stepped_engine import SteppedEngine
 
 SIZE = 500
 EXPORTER = 0
 MINUTE_NS = 60 * 10**9
 
 
-def start_engine(accounts: int) -> ManualEngine:
-    engine = ManualEngine(engine_limits(options("cluster { name: c, port: 6222 }"), memory_bytes=1 << 30), seed=1)
+def start_engine(accounts: int) -> SteppedEngine:
+    engine = SteppedEngine(options("cluster { name: c, port: 6222 }"))
     engine.install_account(accounts, None)
     return engine
 
 
-def connect(engine: ManualEngine, account: int) -> int:
-    flags = dict.fromkeys(("verbose", "pedantic", "echo", "headers", "no_responders", "system"), False)
-    handover = Handover(
+def connect(engine: SteppedEngine, account: int) -> int:
+    handover = Admission(
         cid=engine.next_cid(),
         account=account,
         permissions=None,
@@ -32,14 +31,17 @@ def connect(engine: ManualEngine, account: int) -> int:
         first_pong_info=b"",
         metadata=b"",
         auth_timeout_ns=None,
-        **flags,
+        options=ConnectOptions(),
     )
     return engine.open(handover)
 
 
 def service_imports(subjects: list[bytes]) -> Imports:
-    services = [(EXPORTER, subject, subject, False, MINUTE_NS, False, None, False) for subject in subjects]
-    return compile_imports(name=b'"I"', server=b'"S"', streams=[], services=services)
+    services = [
+        ServiceImportSpec(EXPORTER, subject, subject, "singleton", MINUTE_NS, False, None, False)
+        for subject in subjects
+    ]
+    return Imports(name=b'"I"', server=b'"S"', streams=[], services=services)
 
 
 def test_cost_is_linear_in_importers_with_subscriptions() -> None:
@@ -47,8 +49,8 @@ def test_cost_is_linear_in_importers_with_subscriptions() -> None:
         engine, importers = start_engine(count), range(1, count + 1)
         for account in importers:
             engine.subscribe(account=account, subject=b"s", tag=account)
-        changes = [(account, service_imports([b"s"])) for account in importers]
-        meter.run("install", lambda: engine.install_imports(changes))
+        changes = {account: service_imports([b"s"]) for account in importers}
+        meter.run("install", lambda: (engine.install_imports(changes), engine.settle()))
 
     assert_linear(install, SIZE)
 
@@ -57,10 +59,10 @@ def test_cost_is_linear_in_imports_with_pending_requests() -> None:
     def reinstall(count: int, meter: Meter) -> None:
         engine, subjects = start_engine(1), [b"s.%05d" % number for number in range(count)]
         engine.feed(connect(engine, EXPORTER), b"SUB s.* 1\r\n")
-        changes = [(1, service_imports(subjects))]
+        changes = {1: service_imports(subjects)}
         engine.install_imports(changes)
         engine.feed(connect(engine, 1), b"".join(b"PUB %b reply 0\r\n\r\n" % subject for subject in subjects))
-        meter.run("install", lambda: engine.install_imports(changes))
-        assert len(engine.views.pending_requests(EXPORTER, at_most=count)) == count
+        meter.run("install", lambda: (engine.install_imports(changes), engine.settle()))
+        assert len(engine.pending_requests(EXPORTER, at_most=count)) == count
 
     assert_linear(reinstall, SIZE)

@@ -19,7 +19,8 @@ from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle
 from services.jetstream_node.streams.source_validation import check_sources
 from services.jetstream_node.streams.subject_index import SubjectIndex
-from services.shared.system.request_options import matches_filters
+from services.shared.system.request_options import RequestOptions
+from services.shared.system.server_info import ServerInfo
 from tests.kit.growth import Meter, assert_linear
 
 SIZE: Final = 200
@@ -102,7 +103,9 @@ def placement_and_server_tags(count: int) -> Callable[[], object]:
 
 def filter_and_server_tags(count: int) -> Callable[[], object]:
     tags = strings("t#", count)
-    return partial(matches_filters, {"tags": tags}, name="n", cluster="", host="", tags=tuple(tags), domain="")
+    return partial(
+        RequestOptions(tags=tags).selects, ServerInfo(name="n", host="", id="", tags=tuple(tags), metadata={})
+    )
 
 
 ROWS: Final[dict[str, Callable[[int], Callable[[], object]]]] = {

@@ -24,6 +24,7 @@ from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery
+from services.shared.engine.messages import Message
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.log import Logger
 from tests.property.meta.raft_model import RaftModel
@@ -72,10 +73,10 @@ class Node:
     def _file(self) -> NodeFile:
         return NodeFile(str(self._directory), name=self.name, clustered=True, keys=FileKeys(), warn=self._on_log)
 
-    def _publish(self, messages: Sequence[tuple[int, bytes, bytes, int, bytes]]) -> None:
-        """Stand in for the engine's publish. Each message is (account, subject, reply, header length, data)."""
-        for account, subject, reply, header_bytes, message in messages:
-            self._send(self.number, account, subject, reply, message[header_bytes:])
+    def _publish(self, messages: Sequence[Message]) -> None:
+        """Stand in for the engine's publish."""
+        for each in messages:
+            self._send(self.number, each.account, each.subject, each.reply, each.payload)
 
     def kill(self) -> None:
         """Simulate a process crash."""
@@ -102,8 +103,7 @@ class Node:
         settings = JetStreamOptions(max_memory_bytes=CAPACITY_BYTES, max_file_bytes=CAPACITY_BYTES)
         options = Options(jetstream=settings, cluster=ClusterOptions(name="C1", port=1))
         log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
-        views = SimpleNamespace(is_subscribed=lambda account, subject: True)
-        engine: Any = SimpleNamespace(publish=self._publish, views=views, hold_commands=lambda hold: None)
+        engine: Any = SimpleNamespace(publish=self._publish, hold_commands=lambda hold: None)
         resources = NodeResources(
             memory_budget=MemoryBudget(streams=1 << 30, backlog=1 << 20, cache=0),
             log=log,

@@ -21,6 +21,7 @@ from unittest.mock import patch
 
 import trio
 import trio.testing
+from msgspec.structs import astuple
 
 from services.jetstream_node.api.meta_leader import duties as meta_leader
 from services.jetstream_node.api.serving import server
@@ -137,12 +138,12 @@ class Simulation:
         for number, node in self.nodes.items():
             if node.worker is None or not self.reaches(sender, number):
                 continue
-            for sub_account, pattern, _, tag in sorted(node.worker.subscriptions):
+            for sub_account, pattern, tag, _ in sorted(map(astuple, node.worker.subscriptions)):
                 if tag >= CONTROL_TAG_BASE and sub_account == account and overlap(pattern, text):
                     link = sender, number
                     at = max(trio.current_time() + self.rng.uniform(0.0005, 0.02), self._latest.get(link, 0.0))
                     self._latest[link] = at
-                    event = Delivery(tag, account, 0, subject, reply, 0, body)
+                    event = Delivery(tag, account, 0, subject, reply, b"", body)
                     message = InFlightMessage(at, next(self._numbers), number, node.worker, event)
                     heapq.heappush(self._in_flight, message)
                     break

@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-import json
 import os
 import random
 from collections.abc import Sequence
 from typing import Any
 
+from services.shared.engine import operations, queries
+from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
+from services.shared.engine.operations import PeerId, RaftStatus
+from services.shared.engine.queries import StreamState
 from services.shared.engine.stream_events import (
     MembershipChanged,
     MetaEntryCommitted,
     MetaSnapshotReceived,
     RequestCompleted,
-    RequestFailure,
+    RequestFailed,
     RoleChanged,
     StreamEvent,
 )
-from services.shared.engine.streams import GROUP_BITS, PUBLISH, StreamIdentity
 from tests.property.meta.raft_model import META, Group, Peer, RaftModel
 
-UNAVAILABLE = RequestFailure(503, 10008, "JetStream system temporarily unavailable")
-STATE = {"messages": 0, "bytes": 0, "first_seq": 0, "last_seq": 0, "consumer_count": 0}
-Subscription = tuple[int, str, str, int]
+UNAVAILABLE = queries.ApiError(503, 10008, "JetStream system temporarily unavailable")
+STATE = StreamState(messages=0, bytes=0, first_seq=0, first_ts="", last_seq=0, last_ts="", consumer_count=0)
 
 
 class SimulatedWorker:
@@ -31,7 +32,8 @@ class SimulatedWorker:
     def __init__(self, groups: RaftModel, rng: random.Random, *, peer_id: Peer) -> None:
         self._groups = groups
         self._rng = rng
-        self.peer_id = peer_id
+        self._peer = peer_id
+        self.peer_id = PeerId(*peer_id)
         self.has_meta_group = self._has(META) and groups.by_number[META].replicas[peer_id[0]].was_member
         self.groups = sorted(number for number in groups.by_number if number != META and self._has(number))
         self.subscriptions: set[Subscription] = set()
@@ -47,7 +49,7 @@ class SimulatedWorker:
 
     def _has(self, group: int) -> bool:
         raft_group = self._groups.by_number.get(group)
-        return raft_group is not None and self.peer_id[0] in raft_group.replicas
+        return raft_group is not None and self._peer[0] in raft_group.replicas
 
     def close(self) -> None:
         """Release the event descriptor when the node is killed."""
@@ -60,10 +62,10 @@ class SimulatedWorker:
         os.eventfd_write(self.events_fd, 1)
 
     def _respond(self, request_id: int, response: Any) -> None:
-        self._emit(RequestCompleted(request_id, json.dumps(response), None))
+        self._emit(RequestCompleted(request_id, response))
 
     def _reject(self, request_id: int) -> None:
-        self._emit(RequestCompleted(request_id, None, UNAVAILABLE))
+        self._emit(RequestFailed(request_id, UNAVAILABLE))
 
     def events(self, *, at_most: int) -> list[StreamEvent]:
         taken, self._events = self._events[:at_most], self._events[at_most:]
@@ -73,10 +75,10 @@ class SimulatedWorker:
 
     def poll(self, group: Group, now: float, completed_change: int | None) -> None:
         """Emit events for a group's new entries, role changes and membership changes."""
-        number, replica = group.number, group.replicas.get(self.peer_id[0])
+        number, replica = group.number, group.replicas.get(self._peer[0])
         if replica is None or not (number == META or number in self._opened):
             return
-        leader_reachable = group.leader > 0 and self._groups.reaches(group.leader, self.peer_id[0])
+        leader_reachable = group.leader > 0 and self._groups.reaches(group.leader, self._peer[0])
         if number == META and leader_reachable and self._delivered_index >= 0:
             self._deliver_entries(group, replica.last_index)
         role, reported = self._role(group, replica.peer, leader_reachable=leader_reachable), self._roles.get(number)
@@ -89,7 +91,7 @@ class SimulatedWorker:
             if number == META and role[0] != "leader":
                 self._fail_proposals()
             self._emit(RoleChanged(number, *role, group.term))
-        if completed_change is not None and group.leader == self.peer_id[0]:
+        if completed_change is not None and group.leader == self._peer[0]:
             self._emit(MembershipChanged(number, completed_change, sorted(group.nodes)))
 
     def _notices_role_change(self, number: int, reported: tuple[str, int] | None, now: float) -> bool:
@@ -129,12 +131,12 @@ class SimulatedWorker:
     # Meta group.
 
     def create_meta(self) -> None:
-        self._groups.create(META, self.peer_id, [self.peer_id])
+        self._groups.create(META, self._peer, [self._peer])
         self._delivered_index = max(self._delivered_index, 0)
 
     def join_meta(self, nodes: Sequence[int]) -> None:
         if not self._has(META):
-            self._groups.join(META, self.peer_id[0])
+            self._groups.join(META, self._peer[0])
         self._delivered_index = max(self._delivered_index, 0)
 
     def propose(self, entry: bytes, request_id: int) -> None:
@@ -144,7 +146,7 @@ class SimulatedWorker:
             return
         self._proposals[entry] = request_id
         # A deposed leader's proposals never commit after the new leader's entries.
-        if group.leader == self.peer_id[0]:
+        if group.leader == self._peer[0]:
             group.proposed.append(entry)
 
     def meta_stored(self, index: int, state: bytes) -> None:
@@ -152,90 +154,100 @@ class SimulatedWorker:
         if self._delivered_index < index:
             self._delivered_index = index
         group = self._groups.by_number.get(META)
-        if group is not None and group.leader == self.peer_id[0] and index > self._groups.snapshot[0]:
+        if group is not None and group.leader == self._peer[0] and index > self._groups.snapshot[0]:
             self._groups.snapshot = self._state
             group.compacted_index = index if self._rng.random() < 0.5 else group.compacted_index
 
     # Streams.
 
     def open_stream(
-        self,
-        identity: StreamIdentity,
-        config: str,
-        request_id: int,
-        *,
-        initial_voters: Sequence[Peer],
-        nodes: Sequence[int],
+        self, identity: Any, request_id: int, *, initial_voters: Sequence[Peer], nodes: Sequence[int]
     ) -> None:
         if not self._has(identity.group):
-            if tuple(nodes) == (self.peer_id[0],):
-                self._groups.create(identity.group, self.peer_id, [self.peer_id])
-            elif self.peer_id in [tuple(peer) for peer in initial_voters]:
-                self._groups.create(identity.group, self.peer_id, [(node, epoch) for node, epoch in initial_voters])
+            if tuple(nodes) == (self._peer[0],):
+                self._groups.create(identity.group, self._peer, [self._peer])
+            elif self._peer in [tuple(peer) for peer in initial_voters]:
+                self._groups.create(identity.group, self._peer, [(node, epoch) for node, epoch in initial_voters])
             else:
-                self._groups.join(identity.group, self.peer_id[0])
+                self._groups.join(identity.group, self._peer[0])
         self._opened.add(identity.group)
         self._roles.pop(identity.group, None)
-        self._respond(request_id, {"consumers": []})
+        self._respond(request_id, None)
 
     def remove_stream(self, group: int, request_id: int) -> None:
         self._opened.discard(group)
         self._roles.pop(group, None)
         if self._has(group):
-            del self._groups.by_number[group].replicas[self.peer_id[0]]
-        self._respond(request_id, {})
+            del self._groups.by_number[group].replicas[self._peer[0]]
+        self._respond(request_id, None)
 
-    def command(self, group: int, text: str, request_id: int) -> None:
+    def command(self, group: int, command: Any, request_id: int) -> None:
         raft_group = self._groups.by_number[group]
-        if raft_group.leader == self.peer_id[0] and self._groups.commit(raft_group, text.encode()):
-            self._respond(request_id, {})
+        if raft_group.leader == self._peer[0] and self._groups.commit(raft_group, repr(command).encode()):
+            self._respond(request_id, None)
         else:
             self._reject(request_id)
 
-    def query(self, group: int, query: str, request_id: int) -> None:
-        self._respond(request_id, {"state": STATE} if "info" in query else {"consumers": []})
+    def query(self, group: int, query: Any, request_id: int) -> None:
+        self._respond(request_id, queries.StreamView(STATE, 0, 0, 0) if isinstance(query, queries.InfoRequest) else [])
 
     def operate(self, operation: Any, request_id: int = 0) -> None:
-        self._respond(request_id, {})
+        match operation:
+            case operations.OpenStream(setup, _, placement):
+                voters = [(voter.node, voter.storage_epoch) for voter in placement.initial_voters]
+                self.open_stream(setup, request_id, initial_voters=voters, nodes=placement.nodes)
+            case operations.RemoveStream(group):
+                self.remove_stream(group, request_id)
+            case operations.CreateMeta():
+                self.create_meta()
+            case operations.JoinMeta(nodes):
+                self.join_meta(nodes)
+            case operations.ProposeMeta(data):
+                self.propose(data, request_id)
+            case operations.MetaStored(index, state):
+                self.meta_stored(index, state)
+            case operations.GroupStatus(group):
+                self.group_status(group, request_id)
+            case operations.ConfirmLeadership(group):
+                self.confirm_leadership(group, request_id)
+            case operations.ChangeMembers(group, change_id, nodes):
+                self.change_members(group, change_id, nodes)
+            case operations.TransferLeadership(group, node):
+                self.transfer_leadership(group, node)
+            case _:
+                self._respond(request_id, {})
 
     def group_status(self, group: int, request_id: int) -> None:
         raft_group = self._groups.by_number[group]
         voters = sorted(node for node, _ in raft_group.members)
         ends = {"commit": len(raft_group.log), "applied": len(raft_group.log)}
-        self._respond(request_id, {"leader": raft_group.leader, "voters": voters, "others": [], **ends})
+        self._respond(request_id, RaftStatus(leader=raft_group.leader, voters=voters, **ends))
 
     def confirm_leadership(self, group: int, request_id: int) -> None:
-        if self._groups.by_number[group].leader == self.peer_id[0]:
-            self._respond(request_id, {})
+        if self._groups.by_number[group].leader == self._peer[0]:
+            self._respond(request_id, None)
         else:
             self._reject(request_id)
 
     def change_members(self, group: int, change_id: int, nodes: Sequence[int]) -> None:
         raft_group = self._groups.by_number[group]
-        if raft_group.leader == self.peer_id[0]:
+        if raft_group.leader == self._peer[0]:
             self._groups.change(raft_group, change_id, nodes)
 
     def transfer_leadership(self, group: int, node: int) -> None:
-        self._groups.transfer(self._groups.by_number[group], self.peer_id[0], node)
+        self._groups.transfer(self._groups.by_number[group], self._peer[0], node)
 
     def serves(self, group: int) -> bool:
         """Return whether this node is subscribed to the stream's subjects."""
-        return any(tag == group << GROUP_BITS | PUBLISH for _, _, _, tag in self.subscriptions)
+        return any(each.tag == group << KIND_BITS | PUBLISH for each in self.subscriptions)
 
     # Subscriptions and stubs.
 
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
         self.subscriptions.update(subscriptions)
 
-    def drain(self, subscriptions: Sequence[tuple[int, str, int]]) -> None:
-        self.unsubscribe(subscriptions)
-
-    def unsubscribe(self, subscriptions: Sequence[tuple[int, str, int]]) -> None:
-        removed = set(subscriptions)
-        self.subscriptions = {sub for sub in self.subscriptions if (sub[0], sub[1], sub[3]) not in removed}
-
-    def set_limits(self, account: int | None, *, memory_bytes: int, file_bytes: int) -> None:
-        """Do nothing: storage limits are not simulated."""
+    def unsubscribe(self, subscriptions: Sequence[Subscription], *, drain: bool = False) -> None:
+        self.subscriptions.difference_update(subscriptions)
 
     def watch_interest(self, account: int, subject: str, queue: str, watch: int) -> None:
         """Do nothing: consumers are not simulated."""
@@ -249,5 +261,5 @@ class SimulatedWorker:
     def release_api_requests(self) -> None:
         """Do nothing: no request is parked."""
 
-    def take_api_counts(self) -> list[tuple[int, int]]:
-        return []
+    def take_api_counts(self) -> dict[int, int]:
+        return {}

@@ -1,29 +1,50 @@
-"""Check the Python and Rust code generated from `spec/errors.toml`."""
+"""Check the Python and Rust code that `spec/generate.py` writes."""
 
 from __future__ import annotations
 
-import importlib.util
+import re
+import shutil
+import subprocess
 import sys
 from pathlib import Path
-from types import ModuleType
+
+import pytest
 
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 ROOT = Path(__file__).resolve().parents[3]
+COMMANDS = "services/shared/engine/commands.py"
+CONVERSIONS = "engine/py/src/conversions.rs"
 
 
-def _generator() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("spec_generate", ROOT / "spec/generate.py")
-    assert spec is not None and spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
-    return module
+def generate(root, *arguments):
+    return subprocess.run([sys.executable, root / "spec/generate.py", *arguments], capture_output=True, text=True)
 
 
 def test_generated_files_are_up_to_date() -> None:
-    assert _generator().stale() == [], "run: python spec/generate.py"
+    result = generate(ROOT, "--check")
+    assert (result.returncode, result.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("path", "pattern", "field", "outdated"),
+    [
+        (COMMANDS, r"    keep: int = 0\n", "    extra: int = 0\n", [COMMANDS]),
+        ("engine/streams/src/api/commands.rs", r"keep: u64,", " extra: u64,", [COMMANDS, CONVERSIONS]),
+    ],
+    ids=["python", "rust"],
+)
+def test_field_on_one_side_fails_the_check(tmp_path, path, pattern, field, outdated) -> None:
+    for folder in ("spec", "engine", "services", "deploy/helm"):
+        shutil.copytree(ROOT / folder, tmp_path / folder, ignore=shutil.ignore_patterns("target", "*.so", "corpus"))
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    changed, count = re.subn(pattern, lambda found: found[0] + field, (tmp_path / path).read_text(), count=1)
+    assert count == 1
+    (tmp_path / path).write_text(changed)
+    result = generate(tmp_path, "--check")
+    assert result.returncode == 1
+    assert result.stderr.splitlines() == [f"{each} is out of date: run python spec/generate.py" for each in outdated]
 
 
 def test_errors_map_to_close_reasons() -> None:

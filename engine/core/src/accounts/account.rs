@@ -13,7 +13,7 @@ const MATCH_CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// Where an account traces messages that have a sampled `traceparent`.
 #[derive(Debug)]
-pub(crate) struct TraceDestination {
+pub struct TraceDestination {
     pub subject: Vec<u8>,
     /// The percentage of them that is traced.
     pub sampling: u32,
@@ -79,7 +79,7 @@ impl Account {
         let (fanout_max, fanout_total) =
             self.match_cache.fanouts().fold((0, 0), |(max, total), fanout| (fanout.max(max), total + fanout));
         SublistStats {
-            subs: self.sublist.len(),
+            subscriptions: self.sublist.len(),
             inserts: self.sublist.inserts(),
             removes: self.sublist.inserts() - self.sublist.len() as u64,
             matches: self.match_cache.matches,

@@ -6,7 +6,7 @@ mod stream_imports;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(crate) use account::TraceDestination;
+pub use account::TraceDestination;
 
 use crate::accounts::account::InstalledImports;
 use crate::collections::hash::Rng;
@@ -177,8 +177,8 @@ impl Accounts {
 
     pub(crate) fn account_view(&self, id: u32) -> Option<AccountView> {
         self.get(id).map(|account| AccountView {
-            id,
-            conns: account.conns,
+            number: id,
+            connections: account.conns,
             traffic: account.traffic,
             slow_consumers: account.slow_consumers,
             sublist: account.sublist_stats(),

@@ -32,6 +32,7 @@ pub struct NoAuthRule {
 /// The remote server of a leafnode connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeafnodeInfo {
+    // The remaining fields are optional in Python.
     /// Cluster name, or empty.
     pub cluster: Box<[u8]>,
     /// Do not advertise the interest of other leafnodes to this server.
@@ -41,6 +42,7 @@ pub struct LeafnodeInfo {
 /// A route peer's support for leafnode origin clusters in protocol lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OriginSupport {
+    // The remaining fields are optional in Python.
     /// The peer accepts an origin cluster in `LS+` and `LMSG`.
     pub clustered: bool,
     /// The peer also expects it in `LS-`.
@@ -66,6 +68,9 @@ pub struct Admission {
     pub subs_max: u32,
     /// Ping interval in nanoseconds.
     pub ping_interval_ns: u64,
+    /// Time allowed for CONNECT (0 means unlimited); no other frame is accepted before it. `None` once authenticated.
+    pub auth_timeout_ns: Option<u64>,
+    // The remaining fields are optional in Python.
     /// Per-connection overrides of the ping and write deadline settings.
     pub timeouts: TimeoutOverrides,
     /// INFO to send after the first PONG, or immediately to a leafnode. Empty if none is needed.
@@ -81,8 +86,6 @@ pub struct Admission {
     pub kind: ConnKind,
     /// For a route, the accounts that it carries.
     pub route_accounts: RouteAccounts,
-    /// Time allowed for CONNECT (0 means unlimited); no other frame is accepted before it. `None` once authenticated.
-    pub auth_timeout_ns: Option<u64>,
     /// If the first frame is not CONNECT, consult the control plane instead of closing the connection.
     pub connect_optional: bool,
     /// Rule for accepting the first CONNECT without the control plane.
@@ -141,6 +144,7 @@ impl Default for Admission {
 /// Overrides for one connection. `None` uses the engine-wide setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TimeoutOverrides {
+    // The remaining fields are optional in Python.
     /// Maximum number of outstanding pings.
     pub ping_max: Option<u32>,
     /// The write deadline, in nanoseconds and formatted for log lines.

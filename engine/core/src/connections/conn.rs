@@ -7,7 +7,7 @@ use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
 use crate::connections::link_trace::LinkTrace;
-use crate::monitoring::{AcceptInfo, ConnView, Traffic};
+use crate::monitoring::{AcceptInfo, ConnectionView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
 use crate::protocol::client::Publish;
@@ -248,14 +248,14 @@ impl<'a> Message<'a> {
     }
 }
 
-pub(crate) fn to_view(conn: &Conn) -> ConnView {
-    ConnView {
+pub(crate) fn to_view(conn: &Conn) -> ConnectionView {
+    ConnectionView {
         cid: conn.admission.cid,
         account: conn.is_authenticated().then_some(conn.admission.account),
         traffic: conn.traffic,
         stalls: conn.stalls,
-        subs: conn.subs.len(),
-        pending: conn.pending(),
+        subscriptions: conn.subs.len(),
+        pending_bytes: conn.pending(),
         opened_ns: conn.opened_ns,
         last_in_ns: conn.last_in_ns,
         rtt_ns: conn.rtt_ns,

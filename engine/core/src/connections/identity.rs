@@ -28,6 +28,7 @@ pub struct RemoteServer {
     pub name: String,
     /// It publishes trace events and honours `Nats-Trace-Only`.
     pub traces: bool,
+    // The remaining fields are optional in Python.
     /// It identifies the clients of JetStream API requests, and keeps them from doing so themselves.
     pub identifies_requesters: bool,
     /// For a leafnode, metadata in the format of a client's.
@@ -55,7 +56,7 @@ impl Conn {
             Some(remote) => remote.name.clone(),
             None => self.parsed_metadata().get("name").and_then(Value::as_str).unwrap_or_default().into(),
         };
-        TracedConn { kind: self.kind, cid: self.admission.cid, name, error: error.into() }
+        TracedConn { kind: self.kind.public_name(), cid: self.admission.cid, name, error: error.into() }
     }
 
     /// Returns the fields of an advisory's `client` object that an import reveals only with `share`.

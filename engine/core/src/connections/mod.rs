@@ -25,7 +25,7 @@ use crate::accounts::Accounts;
 use crate::collections::hash::Rng;
 use crate::collections::slab::Slab;
 use crate::connections::output::record_slow_consumer;
-use crate::monitoring::{ConnView, Event, EventQueue, SubView, Totals};
+use crate::monitoring::{ConnectionView, Event, EventQueue, FinalStats, SubscriptionView, Totals};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
 use crate::protocol::{ConnKind, ConnectOptions};
@@ -230,7 +230,7 @@ impl Connections {
     }
 
     /// Returns a view of the client with this ID.
-    pub(crate) fn conn_view(&self, cid: u64) -> Option<ConnView> {
+    pub(crate) fn conn_view(&self, cid: u64) -> Option<ConnectionView> {
         self.slot_of(cid)
             .and_then(|slot| self.slots.get(slot))
             .filter(|conn| conn.kind == ConnKind::Client)
@@ -311,22 +311,24 @@ impl Connections {
         reason: CloseReason,
         detail: &str,
         subs: u32,
-        sub_views: Vec<SubView>,
+        sub_views: Vec<SubscriptionView>,
     ) {
         let Some(conn) = self.slots.get_mut(slot) else { return };
-        let closed = Event::Closed {
+        let closed = Event::ConnectionClosed {
             cid: conn.admission.cid,
             account: conn.admission.account,
             reason,
             detail: detail.into(),
-            traffic: conn.traffic,
-            subs,
-            sub_views,
-            pending: conn.pending(),
-            opened_ns: conn.opened_ns,
-            last_in_ns: conn.last_in_ns,
-            rtt_ns: conn.rtt_ns,
-            stalls: conn.stalls,
+            stats: FinalStats {
+                traffic: conn.traffic,
+                stalls: conn.stalls,
+                subscriptions: subs,
+                pending_bytes: conn.pending(),
+                opened_ns: conn.opened_ns,
+                last_in_ns: conn.last_in_ns,
+                rtt_ns: conn.rtt_ns,
+            },
+            subscriptions: sub_views,
             metadata: std::mem::take(&mut conn.admission.metadata),
             accept_info: conn.accept_info.take(),
         };

@@ -62,7 +62,7 @@ impl Connections {
     pub(crate) fn report_violation(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
         if let Some(conn) = self.slots.get(slot) {
             let cid = conn.admission.cid;
-            self.events.push(Event::Violation {
+            self.events.push(Event::PermissionViolation {
                 cid,
                 kind,
                 subject: subject.into(),
@@ -76,7 +76,7 @@ impl Connections {
         let (subject, queue, sid) = request;
         self.send_err(slot, text);
         let Some(conn) = self.slots.get(slot) else { return };
-        self.events.push(Event::Violation {
+        self.events.push(Event::PermissionViolation {
             cid: conn.admission.cid,
             kind: Violation::Subscribe,
             subject: subject.into(),

@@ -18,7 +18,7 @@ impl Conn {
     /// Returns the trace event for an MQTT packet, of which only the start is needed.
     #[cold]
     pub(crate) fn packet_trace(&self, direction: Direction, packet: &[u8]) -> Event {
-        Event::Trace { cid: self.admission.cid, direction, line: traced_line(describe(packet)), body: None }
+        Event::ProtocolTrace { cid: self.admission.cid, direction, line: traced_line(describe(packet)), body: None }
     }
 }
 
@@ -70,7 +70,7 @@ impl Connections {
 
     fn push_trace(&mut self, slot: u32, direction: Direction, line: Vec<u8>, body: Option<Box<[u8]>>) {
         let Some(conn) = self.slots.get(slot).filter(|conn| conn.admission.cid != 0) else { return };
-        self.events.push(Event::Trace { cid: conn.admission.cid, direction, line: traced_line(line), body });
+        self.events.push(Event::ProtocolTrace { cid: conn.admission.cid, direction, line: traced_line(line), body });
     }
 }
 

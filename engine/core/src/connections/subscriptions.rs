@@ -4,7 +4,7 @@ use crate::accounts::{Account, Accounts};
 use crate::collections::slab::Slab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
-use crate::monitoring::SubView;
+use crate::monitoring::SubscriptionView;
 use crate::subjects::subject;
 use crate::subjects::sublist::Position;
 
@@ -89,8 +89,8 @@ impl Subscriptions {
         self.exhausted.pop()
     }
 
-    fn sub_view(&self, conns: &Connections, sub: &Sub) -> SubView {
-        SubView {
+    fn sub_view(&self, conns: &Connections, sub: &Sub) -> SubscriptionView {
+        SubscriptionView {
             cid: conns.get(sub.conn).map_or(0, |conn| conn.admission.cid),
             account: sub.account,
             subject: sub.subject.clone(),
@@ -102,7 +102,7 @@ impl Subscriptions {
     }
 
     /// Returns up to `limit` of a connection's subscriptions, in no particular order.
-    pub(crate) fn sub_views_of(&self, conns: &Connections, slot: u32, limit: usize) -> Vec<SubView> {
+    pub(crate) fn sub_views_of(&self, conns: &Connections, slot: u32, limit: usize) -> Vec<SubscriptionView> {
         let Some(conn) = conns.get(slot) else { return Vec::new() };
         conn.subs.values().take(limit).filter_map(|&id| self.get(id)).map(|sub| self.sub_view(conns, sub)).collect()
     }
@@ -131,7 +131,7 @@ impl Subscriptions {
         test: Option<&[u8]>,
         offset: usize,
         limit: usize,
-    ) -> (usize, Vec<SubView>) {
+    ) -> (usize, Vec<SubscriptionView>) {
         let is_selected = |sub: &&Sub| {
             sub.weight == 0
                 && account.is_none_or(|id| id == sub.account)

@@ -109,7 +109,7 @@ impl Engine {
             Frame::Connect(json) => self.handle_connect(slot, json, now_ns),
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get(slot) {
-                    self.conns.emit(Event::Info { cid: conn.admission.cid, json: json.into() });
+                    self.conns.emit(Event::ClientInfoReceived { cid: conn.admission.cid, json: json.into() });
                 }
             }
             Frame::Ok => {}
@@ -176,7 +176,7 @@ impl Engine {
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.paused = true;
             let (cid, accept_info) = (conn.admission.cid, conn.accept_info.clone());
-            self.conns.emit(Event::Connect { cid, json: json.into(), accept_info });
+            self.conns.emit(Event::ConnectReceived { cid, json: json.into(), accept_info });
         }
     }
 
@@ -188,7 +188,7 @@ impl Engine {
         }
         let (cid, account, verbose) = (conn.admission.cid, conn.admission.account, conn.admission.options.verbose);
         self.drop_subs(slot);
-        self.conns.emit(Event::Admitted { cid, account });
+        self.conns.emit(Event::ClientAdmitted { cid, account });
         if verbose {
             self.conns.send(slot, b"+OK\r\n");
         }

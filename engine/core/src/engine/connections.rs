@@ -43,7 +43,7 @@ impl Engine {
         let cid = admission.cid;
         let slot = self.open(admission, now_ns);
         if self.conns.settings().debug_events {
-            self.conns.emit(Event::Accepted { cid, accept_info: Box::new(accept_info.clone()) });
+            self.conns.emit(Event::ConnectionAccepted { cid, accept_info: Box::new(accept_info.clone()) });
         }
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.accept_info = Some(Box::new(accept_info));

@@ -50,7 +50,7 @@ impl Engine {
     fn close_for_violation(&mut self, slot: u32, kind: Violation, subject: &[u8], text: &[u8]) {
         if let Some(conn) = self.conns.get(slot) {
             let cid = conn.admission.cid;
-            self.conns.emit(Event::Violation {
+            self.conns.emit(Event::PermissionViolation {
                 cid,
                 kind,
                 subject: subject.into(),

@@ -38,6 +38,7 @@ mod tracing;
 mod unknown_accounts;
 
 use crate::accounts::Accounts;
+pub use crate::accounts::TraceDestination;
 use crate::cluster::{Gateways, Leafnodes, Routes};
 use crate::collections::hash::Rng;
 use crate::connections::{Connections, RequesterCache, Subscriptions};

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::connections::to_view;
 use crate::engine::Engine;
 use crate::monitoring::{
-    AccountView, ConnView, GatewayAccountView, PendingRequestView, PublishOutcome, SubView, Totals,
+    AccountView, ConnectionView, GatewayAccountView, InterestReport, PendingRequestView, PublishOutcome,
+    SubscriptionPage, SubscriptionView, Totals,
 };
 
 /// Number of possible rolls for a weighted mapping.
@@ -48,12 +49,12 @@ impl Engine {
     }
 
     /// Returns views of the given clients, skipping unknown IDs.
-    pub fn conn_views(&self, cids: &[u64]) -> Vec<ConnView> {
+    pub fn conn_views(&self, cids: &[u64]) -> Vec<ConnectionView> {
         cids.iter().filter_map(|&cid| self.conns.conn_view(cid)).collect()
     }
 
     /// Returns views of all routes.
-    pub fn route_views(&self) -> Vec<ConnView> {
+    pub fn route_views(&self) -> Vec<ConnectionView> {
         self.routes
             .peers()
             .iter()
@@ -64,23 +65,23 @@ impl Engine {
     }
 
     /// Returns views of all established leafnode connections.
-    pub fn leafnode_views(&self) -> Vec<ConnView> {
+    pub fn leafnode_views(&self) -> Vec<ConnectionView> {
         self.leafnodes.slots().filter_map(|&slot| self.conns.get(slot)).map(to_view).collect()
     }
 
     /// Returns views of all gateway connections.
-    pub fn gateway_views(&self) -> Vec<ConnView> {
+    pub fn gateway_views(&self) -> Vec<ConnectionView> {
         let slots = self.gateways.outbound().iter().chain(self.gateways.inbound());
         slots.filter_map(|&slot| self.conns.get(slot)).map(to_view).collect()
     }
 
     /// Returns a view of the client with this ID.
-    pub fn conn_view(&self, cid: u64) -> Option<ConnView> {
+    pub fn conn_view(&self, cid: u64) -> Option<ConnectionView> {
         self.conns.conn_view(cid)
     }
 
     /// Returns all subscriptions of the given connections.
-    pub fn sub_views(&self, cids: &[u64]) -> Vec<SubView> {
+    pub fn sub_views(&self, cids: &[u64]) -> Vec<SubscriptionView> {
         cids.iter()
             .filter_map(|&cid| self.conns.slot_of(cid))
             .flat_map(|slot| self.subs.sub_views_of(&self.conns, slot, usize::MAX))
@@ -97,21 +98,13 @@ impl Engine {
 
     /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
     /// includes only those that match that subject.
-    pub fn sub_page(
-        &self,
-        account: Option<u32>,
-        test: Option<&[u8]>,
-        offset: usize,
-        limit: usize,
-    ) -> (usize, Vec<SubView>) {
-        self.subs.sub_page(&self.conns, account, test, offset, limit)
+    pub fn sub_page(&self, account: Option<u32>, test: Option<&[u8]>, offset: usize, limit: usize) -> SubscriptionPage {
+        let (total, subscriptions) = self.subs.sub_page(&self.conns, account, test, offset, limit);
+        SubscriptionPage { total, subscriptions }
     }
 
-    /// Returns a generation and, for each subject, whether it has any receiver other than the control plane.
-    ///
-    /// The results are valid while `interest_generation` returns the same value. A generation of 0 means that they must
-    /// not be cached.
-    pub fn query_interest(&mut self, account: u32, subjects: &[Vec<u8>]) -> (u64, Vec<bool>) {
+    /// Returns whether each subject has any receiver other than the control plane. The stamp is `interest_generation`.
+    pub fn query_interest(&mut self, account: u32, subjects: &[Vec<u8>]) -> InterestReport {
         let before = self.interest_generation(account);
         let mut found = Vec::with_capacity(subjects.len());
         for subject in subjects {
@@ -120,7 +113,10 @@ impl Engine {
             found.push(entry.is_some_and(|matched| matched.has_receivers_besides(self.conns.internal_slot())));
         }
         // If entries were evicted during the query, later changes to them would go unnoticed.
-        (if self.interest_generation(account) == before { before } else { 0 }, found)
+        InterestReport {
+            stamp: if self.interest_generation(account) == before { before } else { 0 },
+            has_interest: found,
+        }
     }
 
     /// Returns a counter that changes whenever a `query_interest` result may be stale.

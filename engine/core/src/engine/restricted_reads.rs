@@ -3,9 +3,12 @@
 //! A read request gets its sender's permissions as a header, which the jetstream_node enforces. A consumer delivery is
 //! checked by the router of each receiver.
 
+use std::sync::LazyLock;
+
 use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
+use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{errors, ConnKind, Message};
 use crate::routing::{ConsumerDelivery, Deferred, ReadCheck};
 use crate::subjects::permissions::ReadScope;
@@ -13,11 +16,11 @@ use crate::subjects::reserved::{is_api, is_delivery, WITHHELD};
 use crate::subjects::subject;
 
 const REVOKED_REASON: &[u8] = b" (it receives stream messages on a subject that the user may not subscribe to)";
-const SCHEDULE_SOURCE_ERROR: &[u8] = concat!(
-    r#"{"error":{"code":403,"err_code":10003,"description":"Nats-Schedule-Source is not allowed in an account "#,
-    r#"that restricts stream reads"},"stream":"","seq":0}"#
-)
-.as_bytes();
+static SCHEDULE_SOURCE_ERROR: LazyLock<String> = LazyLock::new(|| {
+    let (code, text) =
+        (ErrorCode::BadRequest as u16, "Nats-Schedule-Source is not allowed in an account that restricts stream reads");
+    format!(r#"{{"error":{{"code":403,"err_code":{code},"description":"{text}"}},"stream":"","seq":0}}"#)
+});
 
 impl Engine {
     /// Replaces the set of accounts that restrict stream reads. They must be installed.
@@ -65,7 +68,7 @@ impl Engine {
         let Some(check) = self.reads.check.take() else { return (receivers, has_services) };
         let (account, now_ns) = (message.account, message.now_ns);
         if check.has_schedule_source && !message.reply.is_empty() {
-            let (subject, payload) = (message.reply.to_vec(), SCHEDULE_SOURCE_ERROR);
+            let (subject, payload) = (message.reply.to_vec(), SCHEDULE_SOURCE_ERROR.as_bytes());
             self.reads.deferred.push(Deferred::Publish { account, subject, payload, now_ns });
         }
         if let Some((delivery, origin)) = delivery.zip(origin) {

@@ -130,14 +130,14 @@ impl Engine {
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get_mut(slot) {
                     conn.paused = !kind.is_role_link();
-                    self.conns.emit(Event::PeerInfo { cid, json: json.into() });
+                    self.conns.emit(Event::PeerInfoReceived { cid, json: json.into() });
                 }
             }
             Frame::Err(text) if leaf => {
                 let text = text.get(..text.len().min(256)).unwrap_or(&[]);
                 if let Some(conn) = self.conns.get_mut(slot) {
                     conn.paused = true;
-                    self.conns.emit(Event::PeerError { cid, text: text.into() });
+                    self.conns.emit(Event::PeerErrorReceived { cid, text: text.into() });
                 }
             }
             Frame::Err(text) => {

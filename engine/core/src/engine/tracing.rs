@@ -52,9 +52,9 @@ pub(super) fn may_be_traced(conn: &Conn, message: &RoutedMessage<'_>) -> bool {
 impl Engine {
     /// Sets the subject for the traces of an account's messages with a sampled `traceparent`, and the percentage of
     /// them to trace.
-    pub fn set_trace_destination(&mut self, account: u32, destination: Option<(Vec<u8>, u32)>) {
+    pub fn set_trace_destination(&mut self, account: u32, destination: Option<TraceDestination>) {
         if let Some(account) = self.accounts.get_mut(account) {
-            account.trace = destination.map(|(subject, sampling)| TraceDestination { subject, sampling });
+            account.trace = destination;
         }
     }
 
@@ -208,7 +208,7 @@ impl Engine {
                 conn.link_trace.get_or_insert_default().announce(context.id, context.trace_only);
             }
             (Some(TraceControl::Report { id, steps }), _) => {
-                self.conns.emit(Event::TraceReport { id, steps: steps.into() });
+                self.conns.emit(Event::TraceReported { id, steps: steps.into() });
             }
             _ => self.conns.report_drop(slot, "an unknown control line", now_ns),
         }
@@ -218,7 +218,7 @@ impl Engine {
     fn continue_trace(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let Some(mut link) = conn.link_trace.take() else { return };
-        let origin = TraceOrigin::Role { cid: conn.admission.cid, id: link.id };
+        let origin = TraceOrigin::TracingRole { cid: conn.admission.cid, id: link.id };
         // A stream reports straight to the router, under the router's ID.
         let id = if self.router.is_jetstream_node() { link.id } else { self.next_trace_id(now_ns) };
         let context = TraceContext { id, trace_only: link.trace_only };

@@ -34,7 +34,7 @@ impl Engine {
             return self.conns.report_drop(slot, "interest because other servers use too many accounts", now_ns);
         }
         self.unknown_accounts.reported.insert(name.into());
-        self.conns.emit(Event::UnknownAccount { name: name.into(), paused_cid: None });
+        self.conns.emit(Event::UnknownAccountUsed { name: name.into(), paused_cid: None });
     }
 
     /// Pauses a gateway before a `_GR_.` reply in an unknown account, once per account. Returns true if it did.
@@ -56,7 +56,7 @@ impl Engine {
             return false;
         }
         conn.paused = true;
-        self.conns.emit(Event::UnknownAccount { name: name.into(), paused_cid: Some(cid) });
+        self.conns.emit(Event::UnknownAccountUsed { name: name.into(), paused_cid: Some(cid) });
         true
     }
 

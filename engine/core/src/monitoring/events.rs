@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::imports::{LatencySample, Outcome};
 use crate::monitoring::message_trace::{TraceOrigin, TraceStep};
 use crate::monitoring::totals::Traffic;
-use crate::monitoring::views::{AcceptInfo, SubView};
+use crate::monitoring::views::{AcceptInfo, SubscriptionView};
 use crate::mqtt::MqttEvent;
 use crate::protocol::errors::CloseReason;
 
@@ -42,11 +42,31 @@ pub struct Responder {
     pub rtt_ns: u64,
 }
 
+/// A connection's counters at the time it closed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FinalStats {
+    // The remaining fields are optional in Python.
+    /// Traffic in both directions.
+    pub traffic: Traffic,
+    /// Number of times the connection was stalled by a slow receiver.
+    pub stalls: u64,
+    /// Number of subscriptions.
+    pub subscriptions: u32,
+    /// Unwritten output in bytes.
+    pub pending_bytes: usize,
+    /// Time at which the connection was opened.
+    pub opened_ns: u64,
+    /// Time of the last input.
+    pub last_in_ns: u64,
+    /// Last measured RTT; 0 if unknown.
+    pub rtt_ns: u64,
+}
+
 /// An event for the control plane. Connections are identified by client ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A peer sent CONNECT. Its input is paused until the control plane calls `readmit`.
-    Connect {
+    ConnectReceived {
         /// Client ID.
         cid: u64,
         /// The CONNECT JSON.
@@ -55,42 +75,42 @@ pub enum Event {
         accept_info: Option<Box<AcceptInfo>>,
     },
     /// The engine accepted a connection. Requires `Settings::debug_events`.
-    Accepted {
+    ConnectionAccepted {
         /// Client ID.
         cid: u64,
         /// Listener and peer address.
         accept_info: Box<AcceptInfo>,
     },
     /// The engine accepted an anonymous CONNECT under a `NoAuthRule`.
-    Admitted {
+    ClientAdmitted {
         /// Client ID.
         cid: u64,
         /// Account ID.
         account: u32,
     },
     /// Another server sent INFO. Except on role links, input is paused until `resume_peer`.
-    PeerInfo {
+    PeerInfoReceived {
         /// Client ID of the connection.
         cid: u64,
         /// The INFO JSON.
         json: Box<[u8]>,
     },
     /// A leafnode or hub sent `-ERR`. Its input is paused until the control plane calls `resume_peer`.
-    PeerError {
+    PeerErrorReceived {
         /// Client ID of the connection.
         cid: u64,
         /// The error message.
         text: Box<[u8]>,
     },
     /// A client sent INFO, which is ignored unless the JSON is invalid.
-    Info {
+    ClientInfoReceived {
         /// Client ID.
         cid: u64,
         /// The INFO JSON.
         json: Box<[u8]>,
     },
     /// A connection was closed.
-    Closed {
+    ConnectionClosed {
         /// Client ID.
         cid: u64,
         /// Account ID.
@@ -99,58 +119,46 @@ pub enum Event {
         reason: CloseReason,
         /// Details for the log.
         detail: Box<str>,
-        /// Final traffic counters.
-        traffic: Traffic,
-        /// Number of subscriptions at close.
-        subs: u32,
+        /// The connection's counters.
+        stats: FinalStats,
         /// The subscriptions, possibly truncated.
-        sub_views: Vec<SubView>,
-        /// Unwritten output in bytes.
-        pending: usize,
-        /// Time at which the connection was opened.
-        opened_ns: u64,
-        /// Time of the last input.
-        last_in_ns: u64,
-        /// Last measured RTT; 0 if unknown.
-        rtt_ns: u64,
-        /// Number of times the connection was stalled by a slow receiver.
-        stalls: u64,
+        subscriptions: Vec<SubscriptionView>,
         /// The connection's `Admission::metadata`.
         metadata: Box<[u8]>,
         /// Set if the engine accepted the connection and it never authenticated.
         accept_info: Option<Box<AcceptInfo>>,
     },
     /// A message for the control plane.
-    Deliver {
+    Delivery {
         /// Tag of the matching subscription.
         tag: u64,
         /// Account ID.
         account: u32,
         /// Client ID of the publisher; 0 for the control plane.
-        from: u64,
+        sender: u64,
         /// Subject.
         subject: Box<[u8]>,
         /// Reply subject, or empty.
         reply: Box<[u8]>,
-        /// Header length at the start of `body`.
-        header_bytes: usize,
-        /// Header and payload.
-        body: Box<[u8]>,
+        /// The header block, or empty.
+        headers: Box<[u8]>,
+        /// The message without its header block.
+        payload: Box<[u8]>,
     },
     /// Another process of this node has reported its part of a message trace.
-    TraceReport {
-        /// ID of an earlier `MessageTrace`.
+    TraceReported {
+        /// ID of an earlier `MessageTraced`.
         id: u64,
         /// The steps, as a JSON array.
         steps: Box<[u8]>,
     },
     /// This process has routed a traced message.
-    MessageTrace {
+    MessageTraced {
         /// Trace ID.
         id: u64,
         /// The source of the message.
         origin: TraceOrigin,
-        /// Number of `TraceReport` events to expect.
+        /// Number of `TraceReported` events to expect.
         awaited: u32,
         /// The message's path, in order.
         steps: Vec<TraceStep>,
@@ -169,7 +177,7 @@ pub enum Event {
         responder: Box<Responder>,
     },
     /// A latency-tracked request has completed or failed.
-    ServiceLatency {
+    LatencySampled {
         /// ID of the exporting account.
         account: u32,
         /// Outcome of the request.
@@ -182,14 +190,14 @@ pub enum Event {
         responder: Option<Box<Responder>>,
     },
     /// An MQTT session needs the control plane.
-    Mqtt {
+    MqttStep {
         /// Client ID of the connection.
         cid: u64,
         /// The step.
         event: Box<MqttEvent>,
     },
     /// A permissions violation.
-    Violation {
+    PermissionViolation {
         /// Client ID.
         cid: u64,
         /// The denied operation.
@@ -211,14 +219,14 @@ pub enum Event {
         max: u64,
     },
     /// Another server uses an account that is not registered. Requires `Settings::resolves_accounts`.
-    UnknownAccount {
+    UnknownAccountUsed {
         /// The account's public key.
         name: Box<[u8]>,
         /// The gateway whose input is paused until `resume_peer`, because its next message is in this account.
         paused_cid: Option<u64>,
     },
     /// Interest changed in a subject that the control plane watches.
-    Interest {
+    InterestChanged {
         /// Watch ID.
         watch: u64,
         /// Whether the subject has a literal subscription.
@@ -232,7 +240,7 @@ pub enum Event {
         text: Box<str>,
     },
     /// A protocol trace line. Requires `Settings::trace`.
-    Trace {
+    ProtocolTrace {
         /// Client ID.
         cid: u64,
         /// Direction of the line.
@@ -248,29 +256,31 @@ impl Event {
     /// Returns the size of the peer-supplied data that counts towards the droppable byte limit.
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Info { json, .. } => json.len(),
-            Self::Deliver { subject, reply, body, .. } => subject.len() + reply.len() + body.len(),
-            Self::MessageTrace { origin, steps, .. } => {
+            Self::ClientInfoReceived { json, .. } => json.len(),
+            Self::Delivery { subject, reply, headers, payload, .. } => {
+                subject.len() + reply.len() + headers.len() + payload.len()
+            }
+            Self::MessageTraced { origin, steps, .. } => {
                 origin.bytes() + steps.iter().map(TraceStep::bytes).sum::<usize>()
             }
-            Self::TraceReport { steps, .. } => steps.len(),
-            Self::Violation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
+            Self::TraceReported { steps, .. } => steps.len(),
+            Self::PermissionViolation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
             Self::AutoUnsubscribed { sid, .. } => sid.len(),
             Self::SlowConsumer { text, .. } => text.len(),
             Self::RemoteRequestAnswered { reply, responder, .. } => reply.len() + responder.metadata.len(),
-            Self::ServiceLatency { sample, responder, .. } => {
+            Self::LatencySampled { sample, responder, .. } => {
                 sample.bytes() + responder.as_ref().map_or(0, |responder| responder.metadata.len())
             }
-            Self::Trace { line, body, .. } => line.len() + body.as_ref().map_or(0, |body| body.len()),
-            Self::Connect { .. }
-            | Self::PeerInfo { .. }
-            | Self::PeerError { .. }
-            | Self::Admitted { .. }
-            | Self::Accepted { .. }
-            | Self::Interest { .. }
-            | Self::UnknownAccount { .. }
-            | Self::Mqtt { .. }
-            | Self::Closed { .. } => 0,
+            Self::ProtocolTrace { line, body, .. } => line.len() + body.as_ref().map_or(0, |body| body.len()),
+            Self::ConnectReceived { .. }
+            | Self::PeerInfoReceived { .. }
+            | Self::PeerErrorReceived { .. }
+            | Self::ClientAdmitted { .. }
+            | Self::ConnectionAccepted { .. }
+            | Self::InterestChanged { .. }
+            | Self::UnknownAccountUsed { .. }
+            | Self::MqttStep { .. }
+            | Self::ConnectionClosed { .. } => 0,
         }
     }
 }
@@ -358,28 +368,29 @@ impl EventQueue {
 
     /// Adds an event.
     pub fn push(&mut self, mut event: Event) {
-        self.urgent |= !matches!(event, Event::Admitted { .. } | Event::Closed { .. });
+        self.urgent |= !matches!(event, Event::ClientAdmitted { .. } | Event::ConnectionClosed { .. });
         match &mut event {
-            Event::Closed { sub_views, .. } => {
+            Event::ConnectionClosed { subscriptions, .. } => {
                 if self.closed_subs_bytes >= self.droppable_bytes_max {
-                    sub_views.clear();
+                    subscriptions.clear();
                 }
-                self.closed_subs_bytes += subs_bytes(sub_views);
+                self.closed_subs_bytes += subs_bytes(subscriptions);
                 self.reliable.push_back(event);
             }
-            Event::Connect { .. } | Event::PeerInfo { .. } | Event::PeerError { .. } => {
+            Event::ConnectReceived { .. } | Event::PeerInfoReceived { .. } | Event::PeerErrorReceived { .. } => {
                 self.punts += 1;
                 self.reliable.push_back(event);
             }
-            Event::Admitted { .. } | Event::Interest { .. } | Event::UnknownAccount { .. } | Event::Mqtt { .. } => {
-                self.reliable.push_back(event)
-            }
+            Event::ClientAdmitted { .. }
+            | Event::InterestChanged { .. }
+            | Event::UnknownAccountUsed { .. }
+            | Event::MqttStep { .. } => self.reliable.push_back(event),
             _ if self.droppable.len() + self.backlogged >= self.droppable_max
                 || self.droppable_bytes >= self.droppable_bytes_max =>
             {
                 self.dropped += 1;
             }
-            &mut Event::Deliver { account, .. } => self.push_delivery(account, event),
+            &mut Event::Delivery { account, .. } => self.push_delivery(account, event),
             _ => {
                 self.droppable_bytes += event.payload_bytes();
                 self.droppable.push_back(event);
@@ -410,14 +421,14 @@ impl EventQueue {
     /// Removes the next event, reliable events first.
     pub fn pop(&mut self) -> Option<Event> {
         if let Some(event) = self.reliable.pop_front() {
-            if let Event::Closed { sub_views, .. } = &event {
-                self.closed_subs_bytes -= subs_bytes(sub_views);
+            if let Event::ConnectionClosed { subscriptions, .. } = &event {
+                self.closed_subs_bytes -= subs_bytes(subscriptions);
             }
             return Some(event);
         }
         let event = self.droppable.pop_front()?;
         self.droppable_bytes -= event.payload_bytes();
-        if let Event::Deliver { account, .. } = event {
+        if let Event::Delivery { account, .. } = event {
             let queued = self.deliveries.entry(account).or_default();
             queued.count -= 1;
             queued.bytes -= event.payload_bytes();
@@ -474,10 +485,10 @@ impl EventQueue {
 }
 
 /// Returns the memory used by `views`.
-fn subs_bytes(views: &[SubView]) -> usize {
+fn subs_bytes(views: &[SubscriptionView]) -> usize {
     views
         .iter()
-        .map(|view| std::mem::size_of::<SubView>() + view.subject.len() + view.queue.len() + view.sid.len())
+        .map(|view| std::mem::size_of::<SubscriptionView>() + view.subject.len() + view.queue.len() + view.sid.len())
         .sum()
 }
 
@@ -486,20 +497,28 @@ mod tests {
     use super::*;
 
     fn message(bytes: usize) -> Event {
-        let body = vec![0; bytes].into();
-        Event::Deliver {
+        let payload = vec![0; bytes].into();
+        Event::Delivery {
             tag: 1,
             account: 0,
-            from: 1,
+            sender: 1,
             subject: Box::default(),
             reply: Box::default(),
-            header_bytes: 0,
-            body,
+            headers: Box::default(),
+            payload,
         }
     }
 
-    fn numbered(account: u32, from: u64) -> Event {
-        Event::Deliver { tag: 0, account, from, subject: [].into(), reply: [].into(), header_bytes: 0, body: [].into() }
+    fn numbered(account: u32, sender: u64) -> Event {
+        Event::Delivery {
+            tag: 0,
+            account,
+            sender,
+            subject: [].into(),
+            reply: [].into(),
+            headers: [].into(),
+            payload: [].into(),
+        }
     }
 
     #[test]
@@ -543,7 +562,7 @@ mod tests {
     #[test]
     fn close_events_omit_subscriptions_over_byte_limit() {
         let mut events = EventQueue::new(1, 1000);
-        let view = SubView {
+        let view = SubscriptionView {
             cid: 1,
             account: 0,
             subject: vec![b'a'; 400].into(),
@@ -552,26 +571,21 @@ mod tests {
             delivered: 0,
             max: 0,
         };
-        let closed = || Event::Closed {
+        let closed = || Event::ConnectionClosed {
             cid: 1,
             account: 0,
             reason: CloseReason::ClientClosed,
             detail: Box::default(),
-            traffic: Traffic::default(),
-            subs: 1,
-            sub_views: vec![view.clone()],
-            pending: 0,
-            opened_ns: 0,
-            last_in_ns: 0,
-            rtt_ns: 0,
-            stalls: 0,
+            stats: FinalStats::default(),
+            subscriptions: vec![view.clone()],
             metadata: Box::default(),
             accept_info: None,
         };
         for _ in 0..10 {
             events.push(closed());
         }
-        let has_subs = |event| matches!(event, Event::Closed { sub_views, .. } if !sub_views.is_empty());
+        let has_subs =
+            |event| matches!(event, Event::ConnectionClosed { subscriptions, .. } if !subscriptions.is_empty());
         assert_eq!(std::iter::from_fn(|| events.pop()).filter(|event| has_subs(event.clone())).count(), 3);
         assert_eq!(events.closed_subs_bytes, 0);
         events.push(closed());
@@ -584,7 +598,7 @@ mod tests {
         let mut other = EventQueue::new(1, 1);
         for cid in 0..100 {
             let json = Box::default();
-            other.push(Event::Connect { cid, json, accept_info: None });
+            other.push(Event::ConnectReceived { cid, json, accept_info: None });
             other.push(message(1));
         }
         events.append(&mut other);

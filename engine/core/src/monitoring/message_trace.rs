@@ -1,12 +1,10 @@
 //! What one router observed of a traced message.
 
-use crate::protocol::ConnKind;
-
 /// A connection over which a traced message arrived or left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TracedConn {
-    /// The type of peer.
-    pub kind: ConnKind,
+    /// The type of peer, by its `ConnKind::public_name`.
+    pub kind: &'static str,
     /// Connection ID.
     pub cid: u64,
     /// Name of the client or the remote server.
@@ -19,7 +17,7 @@ pub struct TracedConn {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TraceStep {
     /// Delivery to a subscription or another server.
-    Egress {
+    EgressStep {
         /// The receiver.
         conn: TracedConn,
         /// Account ID of a client or leafnode.
@@ -32,18 +30,18 @@ pub enum TraceStep {
         hop: Box<[u8]>,
     },
     /// The message passed through a stream export.
-    StreamExport {
+    StreamExportStep {
         /// ID of the importing account.
         account: u32,
         /// Subject in the importing account.
         to: Box<[u8]>,
     },
     /// The message passed through a service import.
-    ServiceImport {
+    ServiceImportStep {
         /// ID of the exporting account.
         account: u32,
         /// Subject in the importing account.
-        from: Box<[u8]>,
+        source: Box<[u8]>,
         /// Subject in the exporting account.
         to: Box<[u8]>,
     },
@@ -52,9 +50,11 @@ pub enum TraceStep {
 impl TraceStep {
     pub(super) fn bytes(&self) -> usize {
         let string_bytes = match self {
-            Self::Egress { conn, subject, queue, hop, .. } => conn.name.len() + subject.len() + queue.len() + hop.len(),
-            Self::StreamExport { to, .. } => to.len(),
-            Self::ServiceImport { from, to, .. } => from.len() + to.len(),
+            Self::EgressStep { conn, subject, queue, hop, .. } => {
+                conn.name.len() + subject.len() + queue.len() + hop.len()
+            }
+            Self::StreamExportStep { to, .. } => to.len(),
+            Self::ServiceImportStep { source, to, .. } => source.len() + to.len(),
         };
         string_bytes + std::mem::size_of::<Self>()
     }
@@ -87,7 +87,7 @@ pub enum TraceOrigin {
     /// A client or another server. This router publishes the node's trace event.
     Ingress(Box<TraceIngress>),
     /// Another process of this node, which awaits a report.
-    Role {
+    TracingRole {
         /// Connection ID of the role link.
         cid: u64,
         /// The trace ID in that process.

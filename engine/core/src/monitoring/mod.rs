@@ -5,10 +5,10 @@ mod message_trace;
 mod totals;
 mod views;
 
-pub use events::{Backlog, Direction, Event, EventQueue, Responder, Violation};
+pub use events::{Backlog, Direction, Event, EventQueue, FinalStats, Responder, Violation};
 pub use message_trace::{TraceIngress, TraceOrigin, TraceStep, TracedConn};
 pub use totals::{CountsByKind, Totals, Traffic};
 pub use views::{
-    AcceptInfo, AccountView, ConnView, GatewayAccountView, InterestMode, PendingRequestView, PublishOutcome, Receiver,
-    SubView, SublistStats,
+    AcceptInfo, AccountView, ConnectionView, GatewayAccountView, InterestMode, InterestReport, PendingRequestView,
+    PublishOutcome, Receiver, ServiceRequest, SublistStats, SubscriptionPage, SubscriptionView,
 };

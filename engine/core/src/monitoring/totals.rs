@@ -6,6 +6,7 @@ use crate::protocol::ConnKind;
 /// Traffic counters. Byte counts include headers and payload but not control lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
+    // The remaining fields are optional in Python.
     /// Messages received from the peer.
     pub in_msgs: u64,
     /// Bytes received from the peer.
@@ -19,6 +20,7 @@ pub struct Traffic {
 /// Event counts by connection kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CountsByKind {
+    // The remaining fields are optional in Python.
     /// Clients.
     pub clients: u64,
     /// Routes.
@@ -45,16 +47,12 @@ impl CountsByKind {
             | ConnKind::Sibling => {}
         }
     }
-
-    /// Returns the sum over all kinds.
-    pub fn total(&self) -> u64 {
-        self.clients + self.routes + self.gateways + self.leafnodes
-    }
 }
 
 /// Global counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Totals {
+    // The remaining fields are optional in Python.
     /// Traffic of all connections.
     pub traffic: Traffic,
     /// The part of `traffic` exchanged with other servers.

@@ -2,7 +2,6 @@
 
 use crate::imports::LatencySpec;
 use crate::monitoring::totals::Traffic;
-use crate::protocol::ConnKind;
 
 /// Details of a connection that the engine accepted itself. Retained until it authenticates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,8 +21,9 @@ pub struct AcceptInfo {
 /// Sublist and match cache statistics of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SublistStats {
+    // The remaining fields are optional in Python.
     /// Current number of subscriptions.
-    pub subs: usize,
+    pub subscriptions: usize,
     /// Total subscriptions added.
     pub inserts: u64,
     /// Total subscriptions removed.
@@ -49,15 +49,24 @@ pub struct PublishOutcome {
     pub subject: Option<Vec<u8>>,
     /// Matching subscriptions and remote servers.
     pub receivers: Vec<Receiver>,
-    /// Matching service imports, as the exporter's account ID and subject.
-    pub requests: Vec<(u32, Vec<u8>)>,
+    /// Matching service imports.
+    pub requests: Vec<ServiceRequest>,
+}
+
+/// A request as it arrives in the account that exports the service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceRequest {
+    /// ID of the exporting account.
+    pub account: u32,
+    /// The subject in that account.
+    pub subject: Vec<u8>,
 }
 
 /// A local subscription or an interested remote server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receiver {
-    /// Connection kind.
-    pub kind: ConnKind,
+    /// The type of peer, by its `ConnKind::public_name`.
+    pub kind: &'static str,
     /// Client ID.
     pub cid: u64,
     /// The account of the subscription.
@@ -76,7 +85,7 @@ pub struct Receiver {
 
 /// A connection, for connz.
 #[derive(Debug, Clone)]
-pub struct ConnView {
+pub struct ConnectionView {
     /// Client ID.
     pub cid: u64,
     /// Account ID, once authenticated.
@@ -86,9 +95,9 @@ pub struct ConnView {
     /// Number of times the connection was stalled by a slow receiver.
     pub stalls: u64,
     /// Number of subscriptions.
-    pub subs: usize,
+    pub subscriptions: usize,
     /// Pending output in bytes.
-    pub pending: usize,
+    pub pending_bytes: usize,
     /// Time at which the connection was opened.
     pub opened_ns: u64,
     /// Time of the last input.
@@ -103,7 +112,7 @@ pub struct ConnView {
 
 /// A subscription, for connz and subsz.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SubView {
+pub struct SubscriptionView {
     /// The subscriber's client ID; 0 for the control plane.
     pub cid: u64,
     /// Account ID.
@@ -124,9 +133,9 @@ pub struct SubView {
 #[derive(Debug, Clone, Copy)]
 pub struct AccountView {
     /// Account ID.
-    pub id: u32,
+    pub number: u32,
     /// Number of authenticated clients.
-    pub conns: u32,
+    pub connections: u32,
     /// Cumulative traffic.
     pub traffic: Traffic,
     /// Slow consumer detections among the account's clients.
@@ -161,17 +170,6 @@ pub enum InterestMode {
     InterestOnly,
 }
 
-impl InterestMode {
-    /// Returns the name shown in `/gatewayz`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Optimistic => "Optimistic",
-            Self::Transitioning => "Transitioning",
-            Self::InterestOnly => "Interest-Only",
-        }
-    }
-}
-
 /// An outbound gateway's interest in one account, for `/gatewayz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GatewayAccountView {
@@ -185,4 +183,22 @@ pub struct GatewayAccountView {
     pub subs: usize,
     /// Number of queue subscriptions.
     pub queue_subs: usize,
+}
+
+/// One page of the subscriptions that match a query.
+#[derive(Debug, Clone)]
+pub struct SubscriptionPage {
+    /// The number of matching subscriptions on all pages.
+    pub total: usize,
+    /// Those on this page.
+    pub subscriptions: Vec<SubscriptionView>,
+}
+
+/// Which subjects have a receiver other than the control plane.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InterestReport {
+    /// The results hold while the account's interest stamp has this value. With 0, they must not be cached.
+    pub stamp: u64,
+    /// The result for each subject of the query.
+    pub has_interest: Vec<bool>,
 }

@@ -33,19 +33,25 @@ pub struct RequestedSubscription {
 /// A step of a session that needs the control plane. Input is paused until it responds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MqttEvent {
-    /// The client was authenticated. `Ended` always follows.
-    Requested {
+    /// The client was authenticated. `SessionEnded` always follows.
+    SessionRequested {
         /// Account ID.
         account: u32,
         /// The request.
         request: SessionRequest,
     },
     /// The client sent SUBSCRIBE.
-    Subscribe(Vec<RequestedSubscription>),
-    /// The client sent UNSUBSCRIBE with these filters.
-    Unsubscribe(Vec<String>),
+    SubscribeReceived {
+        /// The valid and permitted filters.
+        subscriptions: Vec<RequestedSubscription>,
+    },
+    /// The client sent UNSUBSCRIBE.
+    UnsubscribeReceived {
+        /// The topic filters.
+        filters: Vec<String>,
+    },
     /// The connection is closed, and its last writes to JetStream have ended.
-    Ended {
+    SessionEnded {
         /// The will is due, after its delay.
         publishes_will: bool,
         /// A new session expiry interval from DISCONNECT.
@@ -58,6 +64,7 @@ pub enum MqttEvent {
 /// MQTT counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MqttTotals {
+    // The remaining fields are optional in Python.
     /// Current connections that have a session.
     pub conns: u64,
     /// PUBLISH packets received, by QoS.

@@ -30,23 +30,6 @@ pub enum ConnKind {
 }
 
 impl ConnKind {
-    /// Parses the name that the control plane uses for a kind.
-    pub fn from_name(name: &str) -> Option<Self> {
-        Some(match name {
-            "client" => Self::Client,
-            "link" => Self::Link,
-            "route" => Self::Route,
-            "jetstream" => Self::JetStream,
-            "router" => Self::Router,
-            "sibling" => Self::Sibling,
-            "leaf_below" => Self::LeafSpoke,
-            "leaf_above" => Self::LeafHub,
-            "gateway_out" => Self::GatewayOut,
-            "gateway_in" => Self::GatewayIn,
-            _ => return None,
-        })
-    }
-
     /// Returns the user-facing name. All roles of a node appear as `server`.
     pub fn public_name(self) -> &'static str {
         match self {

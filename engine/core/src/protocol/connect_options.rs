@@ -3,6 +3,7 @@
 /// Protocol options from a client's CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectOptions {
+    // The remaining fields are optional in Python.
     /// Acknowledge each accepted operation with `+OK`.
     pub verbose: bool,
     /// Validate publish subjects.

@@ -4,6 +4,7 @@ pub mod client;
 mod conn_kind;
 pub mod connect;
 mod connect_options;
+pub mod error_codes;
 pub mod errors;
 mod gateway_reply;
 pub mod hold;

@@ -6,16 +6,19 @@
 use std::collections::BTreeMap;
 
 use crate::monitoring::{Backlog, Event, EventQueue};
+use crate::protocol::error_codes::ErrorCode;
 use crate::role_link::api_parking::{self, Parking};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
 use crate::role_link::stream_input::{Intake, Record, API_READ, KIND_BITS};
 use crate::role_link::stream_output::{MessageWriter, OutgoingMessage};
 use crate::role_link::trace::REPORT_ACCOUNT;
 
-/// Delivery tags, as in `services/jetstream_node/transport/tags.py`.
-pub(crate) const REQUEST_TAG: u64 = 1 << 32;
-const PARKED_TAG: u64 = REQUEST_TAG + 1;
-const REJECTED_TAG: u64 = REQUEST_TAG + 2;
+/// The tag of API requests for the control plane.
+pub const REQUEST_TAG: u64 = 1 << 32;
+/// The tag of API requests that the engine kept while another node was responsible.
+pub const PARKED_TAG: u64 = REQUEST_TAG + 1;
+/// The tag of the number of an account's API requests that the engine has rejected, in decimal.
+pub const REJECTED_TAG: u64 = REQUEST_TAG + 2;
 
 /// In place of the account of a worker's message: it is a [`ReadOutcome`] for the gate.
 pub(super) const OUTCOME_ACCOUNT: u32 = REPORT_ACCOUNT - 1;
@@ -101,7 +104,7 @@ impl Load {
 pub(super) struct Rejection {
     pub account: u32,
     pub reply: Box<[u8]>,
-    pub body: &'static str,
+    pub body: String,
 }
 
 /// A change that the routers must learn about.
@@ -250,43 +253,29 @@ fn has_plain_headers(block: &[u8]) -> bool {
 }
 
 /// A request that changes something gets the error for an unknown outcome, because another node may execute it.
-fn error_for(target: ApiTarget<'_>) -> &'static str {
-    macro_rules! too_many {
-        ($before:literal, $after:literal) => {
-            concat!(
-                "{",
-                $before,
-                r#""error":{"code":429,"err_code":10167,"description":"too many requests"}"#,
-                $after,
-                "}"
-            )
-        };
-    }
+fn error_for(target: ApiTarget<'_>) -> String {
+    let too_many = ErrorCode::TooManyRequests.to_json();
+    let typed = |response: &str, fields: &str| {
+        format!(r#"{{"type":"io.nats.jetstream.api.v1.{response}_response","error":{too_many}{fields}}}"#)
+    };
     match target {
-        ApiTarget::StreamInfo => {
-            too_many!(
-                r#""type":"io.nats.jetstream.api.v1.stream_info_response","#,
-                r#","total":0,"offset":0,"limit":0"#
-            )
-        }
-        ApiTarget::ConsumerInfo(_) => too_many!(r#""type":"io.nats.jetstream.api.v1.consumer_info_response","#, ""),
-        ApiTarget::MessageGet => too_many!(r#""type":"io.nats.jetstream.api.v1.stream_msg_get_response","#, ""),
-        ApiTarget::Account => too_many!("", ""),
-        ApiTarget::Consumers | ApiTarget::Other => {
-            r#"{"error":{"code":503,"err_code":10008,"description":"JetStream system temporarily unavailable"}}"#
-        }
+        ApiTarget::StreamInfo => typed("stream_info", r#","total":0,"offset":0,"limit":0"#),
+        ApiTarget::ConsumerInfo(_) => typed("consumer_info", ""),
+        ApiTarget::MessageGet => typed("stream_msg_get", ""),
+        ApiTarget::Account => format!(r#"{{"error":{too_many}}}"#),
+        ApiTarget::Consumers | ApiTarget::Other => format!(r#"{{"error":{}}}"#, ErrorCode::Unavailable.to_json()),
     }
 }
 
 fn to_delivery(tag: u64, account: u32, request: &Record<'_>) -> Event {
-    Event::Deliver {
+    Event::Delivery {
         tag,
         account,
-        from: 0,
+        sender: 0,
         subject: request.subject.into(),
         reply: request.reply.into(),
-        header_bytes: request.headers.len(),
-        body: [request.headers, request.payload].concat().into(),
+        headers: request.headers.into(),
+        payload: request.payload.into(),
     }
 }
 

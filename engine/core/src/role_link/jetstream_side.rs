@@ -4,10 +4,12 @@
 //! plane, which receives events. Subscriptions and watches are resent when the link reconnects.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::LazyLock;
 
 use crate::accounts::Accounts;
 use crate::connections::{Admission, Conn, Connections, LINK_PENDING_MAX};
 use crate::monitoring::{Backlog, Event, EventQueue};
+use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, Control};
@@ -23,8 +25,8 @@ use crate::transport::outbuf::BORROW_MIN;
 /// Set in the id of a watch whose reports go to the control plane instead of a stream.
 pub const CONTROL_PLANE_WATCH: u64 = 1 << 63;
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
-const TOO_MANY_REQUESTS_BODY: &[u8] =
-    br#"{"error":{"code":429,"err_code":10167,"description":"too many requests"},"stream":"","seq":0}"#;
+static TOO_MANY_REQUESTS_BODY: LazyLock<String> =
+    LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::TooManyRequests.to_json()));
 
 /// A subject that a stream stores.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -318,7 +320,7 @@ impl RouterLink {
                 // A node may have failed. The requests that follow must wait for its successor.
                 self.api.parking.end_leases();
             }
-            return conns.emit(Event::Interest { watch: id, interested });
+            return conns.emit(Event::InterestChanged { watch: id, interested });
         }
         self.notify_stream(group_of(id), INTEREST, b"", &[&id.to_le_bytes()[..], &[interested.into()]].concat());
     }
@@ -344,7 +346,7 @@ impl RouterLink {
                     conns,
                     accounts,
                     account,
-                    [&reply, b"", TOO_MANY_REQUESTS, TOO_MANY_REQUESTS_BODY],
+                    [&reply, b"", TOO_MANY_REQUESTS, TOO_MANY_REQUESTS_BODY.as_bytes()],
                     now_ns,
                 )),
             }

@@ -16,7 +16,19 @@ pub const HEADER_BYTES: usize = 20;
 pub const KIND_BITS: u32 = 4;
 /// A message to store.
 pub const PUBLISH: u32 = 0;
-/// A Raft packet from another node.
+/// An acknowledgement of a delivery.
+pub const ACK: u32 = 1;
+/// A pull request.
+pub const PULL: u32 = 2;
+/// A flow control response.
+pub const FLOW: u32 = 3;
+/// A direct get.
+pub const DIRECT_GET: u32 = 4;
+/// A message from the hidden consumer of a mirror or source.
+pub const SOURCED: u32 = 8;
+/// Dead letters from another stream, or its receipt for them.
+pub const DEAD_LETTER: u32 = 14;
+/// A Raft packet from another node. Its tag has no group.
 pub const PACKET: u32 = 7;
 /// Capacity reserved for Raft packets, without which queued publishes could not commit.
 pub const PACKET_RESERVE_BYTES: usize = 16 << 20;

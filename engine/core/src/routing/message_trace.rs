@@ -106,7 +106,7 @@ impl MessageTrace {
         };
         let Some(subject) = filter else { return };
         let (conn, queue) = (conn.traced(error), sub.queue.clone().unwrap_or_default());
-        self.push(TraceStep::Egress { conn, account: Some(sub.account), subject, queue, hop: Box::default() });
+        self.push(TraceStep::EgressStep { conn, account: Some(sub.account), subject, queue, hop: Box::default() });
     }
 
     /// Records that `importer` receives `subject` as `to`. If the import allows tracing, returns the importer's
@@ -118,7 +118,7 @@ impl MessageTrace {
         to: &[u8],
         filter: &[u8],
     ) -> Option<Box<[u8]>> {
-        self.push(TraceStep::StreamExport { account: importer, to: to.into() });
+        self.push(TraceStep::StreamExportStep { account: importer, to: to.into() });
         let importer = self.importers.iter().find(|entry| entry.account == importer)?;
         importer.imports.traced_subscription(self.account, subject, filter).map(Into::into)
     }
@@ -131,7 +131,7 @@ impl MessageTrace {
     /// Records forwarding to another server, or the `error` that prevented it.
     pub(crate) fn record_forward(&mut self, conn: &Conn, hop: &[u8], error: &str) {
         self.hops += u32::from(!hop.is_empty());
-        self.push(TraceStep::Egress {
+        self.push(TraceStep::EgressStep {
             conn: conn.traced(error),
             account: conn.kind.is_leaf().then_some(conn.admission.account),
             subject: Box::default(),
@@ -141,7 +141,7 @@ impl MessageTrace {
     }
 
     pub(crate) fn record_service_import(&mut self, account: u32, from: &[u8], to: &[u8]) {
-        self.push(TraceStep::ServiceImport { account, from: from.into(), to: to.into() });
+        self.push(TraceStep::ServiceImportStep { account, source: from.into(), to: to.into() });
     }
 
     /// Returns the `Nats-Trace-Hop` for the next server.
@@ -167,7 +167,7 @@ impl MessageTrace {
 
     fn push(&mut self, step: TraceStep) {
         // A tool needs every hop to link the events of other servers.
-        if self.steps.len() < STEPS_MAX || matches!(&step, TraceStep::Egress { hop, .. } if !hop.is_empty()) {
+        if self.steps.len() < STEPS_MAX || matches!(&step, TraceStep::EgressStep { hop, .. } if !hop.is_empty()) {
             self.steps.push(step);
         } else {
             self.omitted += 1;
@@ -176,6 +176,6 @@ impl MessageTrace {
 
     pub(crate) fn into_event(self) -> Event {
         let Self { id, origin, awaited, steps, omitted, .. } = self;
-        Event::MessageTrace { id, origin, awaited, steps, omitted }
+        Event::MessageTraced { id, origin, awaited, steps, omitted }
     }
 }

@@ -145,5 +145,5 @@ pub(crate) fn report_latency(
     now_ns: u64,
 ) {
     let elapsed_ns = now_ns.saturating_sub(sample.started_ns);
-    conns.emit(Event::ServiceLatency { account, outcome, sample, elapsed_ns, responder });
+    conns.emit(Event::LatencySampled { account, outcome, sample, elapsed_ns, responder });
 }

@@ -141,7 +141,7 @@ impl Network {
         let engine = &mut self.servers[server].engine;
         let mut infos = Vec::new();
         while let Some(event) = engine.events().pop() {
-            if let Event::PeerInfo { cid, json } = event {
+            if let Event::PeerInfoReceived { cid, json } = event {
                 infos.push((cid, String::from_utf8_lossy(&json).into_owned()));
             }
         }
@@ -385,7 +385,7 @@ proptest! {
             engine.feed(link, line.as_bytes(), 0, SECOND);
             engine.feed(server.clients[0], b"PUB a r 1\r\nx\r\nPUB _GR_.clustB.x.a 1\r\nx\r\nPUB r 1\r\nx\r\n", 0, SECOND);
             while let Some(event) = engine.events().pop() {
-                if let Event::PeerInfo { cid, .. } = event {
+                if let Event::PeerInfoReceived { cid, .. } = event {
                     engine.switch_interest_mode(cid, b"A", line.len() % 2 == 0);
                     engine.resume_peer(cid);
                 }

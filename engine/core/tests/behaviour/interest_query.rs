@@ -16,7 +16,8 @@ fn engine(match_cache: bool) -> (Engine, u32) {
 }
 
 fn query(engine: &mut Engine, subjects: &[&[u8]]) -> (u64, Vec<bool>) {
-    engine.query_interest(0, &subjects.iter().map(|subject| subject.to_vec()).collect::<Vec<_>>())
+    let report = engine.query_interest(0, &subjects.iter().map(|subject| subject.to_vec()).collect::<Vec<_>>());
+    (report.stamp, report.has_interest)
 }
 
 #[test]
@@ -52,5 +53,6 @@ fn generation_is_zero_without_match_cache() {
 #[test]
 fn unknown_account_has_no_interest() {
     let (mut engine, _) = engine(true);
-    assert_eq!(engine.query_interest(77, &[SUBJECT.to_vec()]), (0, vec![false]));
+    let report = engine.query_interest(77, &[SUBJECT.to_vec()]);
+    assert_eq!((report.stamp, report.has_interest), (0, vec![false]));
 }

@@ -131,7 +131,7 @@ impl Node {
     fn api_requests(&mut self) -> usize {
         self.run_until_idle();
         let events = std::iter::from_fn(|| self.jetstream.events().pop());
-        events.filter(|event| matches!(event, Event::Deliver { tag: CONTROL_PLANE, .. })).count()
+        events.filter(|event| matches!(event, Event::Delivery { tag: CONTROL_PLANE, .. })).count()
     }
 
     fn interest(&mut self) -> Option<bool> {

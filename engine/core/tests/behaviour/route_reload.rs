@@ -103,7 +103,7 @@ fn timeout_overrides_apply_immediately() {
     }
     let closed: Vec<_> = std::iter::from_fn(|| server.engine.events().pop())
         .filter_map(|event| match event {
-            Event::Closed { cid, reason, .. } => Some((cid, reason)),
+            Event::ConnectionClosed { cid, reason, .. } => Some((cid, reason)),
             _ => None,
         })
         .collect();

@@ -40,7 +40,7 @@ fn feed_to_full_sockets(engine: &mut Engine, slot: u32, input: &[u8]) -> FeedRes
 
 fn take_closed(engine: &mut Engine) -> Vec<(u64, CloseReason)> {
     let closed = |event| match event {
-        Event::Closed { cid, reason, .. } => Some((cid, reason)),
+        Event::ConnectionClosed { cid, reason, .. } => Some((cid, reason)),
         _ => None,
     };
     std::iter::from_fn(|| engine.events().pop()).filter_map(closed).collect()
@@ -175,7 +175,9 @@ fn missed_write_deadline_closes_unless_retry_is_enabled() {
             let lines: Vec<String> = std::iter::from_fn(|| engine.events().pop())
                 .map(|event| match event {
                     Event::SlowConsumer { text, .. } => text.into(),
-                    Event::Closed { detail, reason: CloseReason::SlowConsumerWriteDeadline, .. } => detail.into(),
+                    Event::ConnectionClosed { detail, reason: CloseReason::SlowConsumerWriteDeadline, .. } => {
+                        detail.into()
+                    }
                     other => format!("{other:?}"),
                 })
                 .collect();

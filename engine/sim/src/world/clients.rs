@@ -72,20 +72,20 @@ impl World {
     pub(super) fn collect_events(&mut self) -> CheckResult {
         while let Some(event) = self.engine.events().pop() {
             match event {
-                Event::Connect { cid, .. } => self.pending_connects.push(cid),
-                Event::Closed { cid, reason, traffic, subs, .. } => {
-                    let closed = ClosedConnection { reason, traffic, subs };
+                Event::ConnectReceived { cid, .. } => self.pending_connects.push(cid),
+                Event::ConnectionClosed { cid, reason, stats, .. } => {
+                    let closed = ClosedConnection { reason, traffic: stats.traffic, subs: stats.subscriptions };
                     ensure(self.closed.insert(cid, closed).is_none(), || format!("{cid} was closed twice"))?;
                 }
-                Event::Deliver { tag, subject, reply, header_bytes, body, .. } => {
-                    let number = payload_number(body.get(header_bytes..).unwrap_or(&[]));
-                    let bytes = [&subject[..], b" ", &reply, b" ", &body].concat();
+                Event::Delivery { tag, subject, reply, headers, payload, .. } => {
+                    let number = payload_number(&payload);
+                    let bytes = [&subject[..], b" ", &reply, b" ", &headers, &payload].concat();
                     self.internal_frames.push(Frame { bytes, message: Some((tag.to_string().into_bytes(), number)) });
                 }
-                Event::Violation { kind, subject, queue, .. } => {
+                Event::PermissionViolation { kind, subject, queue, .. } => {
                     self.violations.push((kind, subject.into(), queue.into()));
                 }
-                Event::Info { .. } => {}
+                Event::ClientInfoReceived { .. } => {}
                 other => return Err(format!("unexpected {other:?}")),
             }
         }

@@ -240,21 +240,25 @@ impl World {
             add(&mut sum, client.traffic);
             subs += client.subs.len();
             let view = self.engine.conn_view(*cid).ok_or_else(|| format!("{cid} is missing from the engine"))?;
-            let (actual, expected) = ((view.traffic, view.subs), (client.traffic, client.subs.len()));
+            let (actual, expected) = ((view.traffic, view.subscriptions), (client.traffic, client.subs.len()));
             ensure(actual == expected, || format!("{cid} reports {actual:?} instead of {expected:?}"))?;
-            let (actual, expected) = (view.pending, self.sockets[cid].pending());
+            let (actual, expected) = (view.pending_bytes, self.sockets[cid].pending());
             ensure(actual == expected, || format!("{cid} reports {actual} bytes pending instead of {expected}"))?;
         }
         ensure(totals.traffic == sum, || format!("totals are {:?} instead of {sum:?}", totals.traffic))?;
         ensure(totals.subs as usize == subs, || format!("{} total subscriptions instead of {subs}", totals.subs))?;
         let expected = (self.model.clients.len() as u64, self.outcome.connections, self.closed_slow, self.closed_stale);
-        let actual = (totals.conns, totals.total_conns, totals.slow_consumers, totals.stale_connections.total());
+        let stale = totals.stale_connections;
+        let stale = stale.clients + stale.routes + stale.gateways + stale.leafnodes;
+        let actual = (totals.conns, totals.total_conns, totals.slow_consumers, stale);
         ensure(actual == expected, || {
             format!("current, total, slow and stale connections: {actual:?} instead of {expected:?}")
         })?;
         for view in self.engine.account_views() {
-            let expected = self.model.accounts.get(&view.id).copied().unwrap_or_default();
-            ensure(view.traffic == expected, || format!("account {}: {:?} not {expected:?}", view.id, view.traffic))?;
+            let expected = self.model.accounts.get(&view.number).copied().unwrap_or_default();
+            ensure(view.traffic == expected, || {
+                format!("account {}: {:?} not {expected:?}", view.number, view.traffic)
+            })?;
         }
         self.compare_subscriptions()
     }
@@ -263,7 +267,7 @@ impl World {
         if !self.rng.percent(10) {
             return Ok(());
         }
-        let (_, views) = self.engine.sub_page(None, None, 0, usize::MAX);
+        let views = self.engine.sub_page(None, None, 0, usize::MAX).subscriptions;
         let mut actual: Vec<_> =
             views.iter().map(|v| (v.cid, v.sid.to_vec(), v.subject.to_vec(), v.delivered, v.max)).collect();
         let row = |cid, sub: &Subscription| (cid, sub.sid.clone(), sub.subject.clone(), sub.delivered, sub.max);

@@ -180,6 +180,7 @@ pub struct StreamSetup {
     pub seed: u64,
     /// The server's `max_payload`, used as the burst size of rate-limited consumers.
     pub payload_bytes_max: u64,
+    // The remaining fields are optional in Python.
     /// Whether messages are kept only in memory and lost on exit. `storage: memory` alone does not imply this.
     pub in_memory: bool,
 }

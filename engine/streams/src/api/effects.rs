@@ -6,7 +6,7 @@ use natsfleet_core::role_link::stream_output::push_probe;
 pub(crate) use natsfleet_core::role_link::stream_output::MessageWriter;
 pub use natsfleet_core::role_link::stream_output::{decode_messages, OutgoingMessage};
 
-use super::ApiError;
+use super::{ApiError, CommandReply, Notification};
 
 /// Output accumulated over one or more calls. The caller drains or clears it.
 #[derive(Debug, Default)]
@@ -20,26 +20,10 @@ pub struct Effects {
     /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
     /// them.
     pub propose: Vec<u8>,
-    /// Command results by request ID: the API response JSON without its `type`, or an error.
-    pub responses: Vec<(u64, Result<String, ApiError>)>,
-    /// Events for advisories and the control plane, one JSON object each. `what` is the event type. All except `gap`,
-    /// `batch_abandoned` and `dead_letters_*` name a `consumer`.
-    ///
-    /// | `what` | Meaning | Other fields |
-    /// |---|---|---|
-    /// | `nak` | a client requested redelivery | `consumer_seq`, `stream_seq`, `deliveries` |
-    /// | `terminated` | a message will not be redelivered | as `nak`, and an optional `reason` |
-    /// | `max_deliver` | a message reached `max_deliver` | as `nak` |
-    /// | `acknowledged` | a sampled ack | as `nak`, and `ack_time` in nanoseconds |
-    /// | `pinned`, `unpinned` | a group's pinned client changed | `group`, `pinned_id` or `reason` |
-    /// | `resumed` | a pause expired | `pause_until` |
-    /// | `inactive` | `inactive_threshold` expired; delete the consumer | |
-    /// | `stuck` | delivery is possible but not happening (a fault) | |
-    /// | `dead_letters_stuck`, `dead_letters_resumed` | a target fails, or works again | `target`, `reason` |
-    /// | `dead_letter_removed`, `dead_letter_looped` | sent without content; not sent | `target`, `stream_seq` |
-    /// | `batch_abandoned` | an atomic batch was discarded | `batch`, `reason` |
-    /// | `gap` | a sourced message is missing; recreate the consumer | `source` |
-    pub events: Vec<String>,
+    /// Command results by request ID.
+    pub responses: Vec<(u64, Result<CommandReply, ApiError>)>,
+    /// Events for advisories and the control plane.
+    pub events: Vec<Notification>,
 }
 
 impl Effects {

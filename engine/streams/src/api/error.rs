@@ -1,9 +1,10 @@
 //! JetStream API errors.
 
-use crate::error_codes::ErrorCode;
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use serde::Serialize;
 
 /// A JetStream API error.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ApiError {
     /// HTTP-style status code.
     pub code: u16,

@@ -1,18 +1,38 @@
-//! The types that a stream's parts share with each other and with the caller: configuration, errors and output.
+//! The types that a stream's parts share with each other and with the caller: configuration, commands, queries and output.
+//!
+//! `spec/generate.py` derives the control plane's classes from the commands, queries and notifications. The Raft log does
+//! not store these: it has records of its own (`stream/command_records.rs`). Their serde derives let tests and fuzz targets
+//! write them as JSON.
 
 mod audit;
+mod commands;
 mod config;
+mod consumer_config;
+mod consumer_state;
 mod context;
 mod effects;
 mod error;
+mod notifications;
+mod queries;
 
 pub use audit::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
+pub use commands::{
+    AttachSource, Command, CommandReply, LoadResult, PauseResult, PurgeResult, SequenceRange, SourcePosition,
+};
 pub(crate) use config::compile_transform;
 pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, StreamSetup, TransformConfig};
+pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
+pub use consumer_state::ConsumerState;
+pub(crate) use consumer_state::{PendingMessage, SequencePair};
 pub use context::CLOCK_STEP_NS;
 pub(crate) use context::{ClockStep, StreamContext};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub use error::ApiError;
+pub use notifications::{Notification, NotificationKind};
+pub use queries::{
+    ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages, PriorityGroupState,
+    Query, QueryReply, SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
+};
 
 /// Highest supported `Nats-Required-Api-Level`.
 pub(crate) const API_LEVEL: i64 = 5;

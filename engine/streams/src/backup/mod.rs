@@ -10,9 +10,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub use file_store::{FileStoreReader, Malformed};
-use serde::Serialize;
-pub(crate) use transfer::{propose_entries, push_entries, EndBatch};
+pub(crate) use transfer::{propose_entries, push_entries};
 
+use crate::api::SequenceRange;
 use crate::encoding::headers::fields;
 use crate::store::Message;
 
@@ -68,20 +68,23 @@ pub(crate) fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
     parse_entry(entries).filter(|(message, _)| message.seq > 0)
 }
 
-/// Describes the complete messages at the front of a buffer.
-#[derive(Debug, Default, Serialize)]
-struct Summary {
-    start: usize,
-    end: usize,
-    messages: u64,
-    last_seq: u64,
-    invalid_seq: u64,
-    gaps: Vec<[u64; 2]>,
-    sources: BTreeMap<String, u64>,
+/// Describes the complete messages at the front of a buffer. The selected ones are in `start..end`.
+#[derive(Debug, Default)]
+pub struct Summary {
+    pub start: usize,
+    pub end: usize,
+    pub messages: u64,
+    pub last_seq: u64,
+    /// The sequence of an invalid message, or 0. Invalid means whitespace in the subject, a subject over 32 KiB, or a
+    /// sequence out of range or order.
+    pub invalid_seq: u64,
+    pub gaps: Vec<SequenceRange>,
+    /// The last origin sequence in `Nats-Stream-Source` headers, by "NAME FILTER".
+    pub sources: BTreeMap<String, u64>,
 }
 
-/// Summarizes the messages with a sequence above `after`, as JSON (`services/shared/engine/archives.py`).
-pub fn summarize(entries: &[u8], after: u64) -> String {
+/// Summarizes the messages with a sequence above `after`.
+pub fn summarize(entries: &[u8], after: u64) -> Summary {
     let (mut summary, mut rest) = (Summary { last_seq: after, ..Summary::default() }, entries);
     while let Some((message, following)) = next_message(rest) {
         rest = following;
@@ -96,12 +99,12 @@ pub fn summarize(entries: &[u8], after: u64) -> String {
             continue;
         }
         if message.seq - 1 > summary.last_seq {
-            summary.gaps.push([summary.last_seq + 1, message.seq - 1]);
+            summary.gaps.push(SequenceRange { first: summary.last_seq + 1, last: message.seq - 1 });
         }
         (summary.messages, summary.last_seq) = (summary.messages + 1, message.seq);
         summary.sources.extend(source_of(message.headers));
     }
-    serde_json::to_string(&summary).unwrap_or_default()
+    summary
 }
 
 /// Loaded messages bypass the protocol parser, and their subjects later go into protocol lines.

@@ -1,11 +1,11 @@
 //! Message delivery: selects the next message and its receiver, and encodes it.
 
 use super::ack::{push_subject, Delivery};
-use super::config::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use super::priority_groups::random_id;
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
+use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
 use crate::store::{BlockStorage, Store, Unreadable};
 

@@ -1,16 +1,16 @@
 //! Handlers for pull requests, acks, flow control responses and interest changes.
 
 use natsfleet_core::subjects::permissions::ReadScope;
-use serde_json::json;
 
 use super::ack::{AckKind, AckSubject};
-use super::config::AckPolicy;
 use super::dead_letter::{Cause, DeadLetterGate};
 use super::pending::{PendingEntry, PARKED};
 use super::pull::{PullRequest, NEVER};
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, LeaderState};
+use crate::api::AckPolicy;
 use crate::api::{Address, Effects};
+use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::fields;
 use crate::entry::{push_record, InboundMessage, RecordKind};
@@ -169,7 +169,7 @@ impl Consumer {
                 self.handle_pull(body, message, ctx);
             }
             AckKind::Term(reason) => {
-                self.emit_advisory("terminated", &reported_delivery(ack), Some(reason), ctx.out);
+                self.emit_advisory(NotificationKind::Terminated, &reported_delivery(ack), reason, ctx.out);
                 self.propose_dead_letter(ack.seq, Cause::Terminated(reason), ctx.out);
                 self.accept_ack(ack, message.reply, ctx);
             }
@@ -211,7 +211,7 @@ impl Consumer {
     ) {
         let is_pending = self.position.pending.get(ack.seq).is_some_and(|entry| !entry.ack_proposed);
         if is_pending && ack.consumer_seq <= self.position.delivered.consumer + 1 {
-            self.emit_advisory("nak", &reported_delivery(ack), None, ctx.out);
+            self.emit_advisory(NotificationKind::Nak, &reported_delivery(ack), b"", ctx.out);
             match delay_ns {
                 0 if self.dead_letter_gate == DeadLetterGate::Off => self.queue_redelivery(ack.seq),
                 // A dead letter does not wait for the next pull request.
@@ -262,23 +262,24 @@ impl Consumer {
         if ctx.rng.below(100) >= percent {
             return;
         }
-        let event = json!({
-            "what": "acknowledged", "consumer": self.name, "consumer_seq": ack.consumer_seq, "stream_seq": entry.seq,
-            "ack_time": ctx.now_ns - entry.sent_ns, "deliveries": ack.deliveries,
+        ctx.out.events.push(Notification {
+            consumer_seq: ack.consumer_seq,
+            stream_seq: entry.seq,
+            ack_time: ctx.now_ns - entry.sent_ns,
+            deliveries: ack.deliveries.into(),
+            ..NotificationKind::Acknowledged.of(&self.name)
         });
-        ctx.out.events.push(event.to_string());
     }
 
-    /// Sends the control plane an advisory about a pending message.
-    pub(super) fn emit_advisory(&self, kind: &str, entry: &PendingEntry, reason: Option<&[u8]>, out: &mut Effects) {
-        let mut event = json!({
-            "what": kind, "consumer": self.name, "consumer_seq": entry.consumer_seq, "stream_seq": entry.seq,
-            "deliveries": entry.deliveries(),
+    /// Sends the control plane an advisory about a pending message. `reason` is empty if there is none.
+    pub(super) fn emit_advisory(&self, kind: NotificationKind, entry: &PendingEntry, reason: &[u8], out: &mut Effects) {
+        out.events.push(Notification {
+            consumer_seq: entry.consumer_seq,
+            stream_seq: entry.seq,
+            deliveries: entry.deliveries().into(),
+            reason: String::from_utf8_lossy(reason).into(),
+            ..kind.of(&self.name)
         });
-        if let (Some(object), Some(reason)) = (event.as_object_mut(), reason.filter(|reason| !reason.is_empty())) {
-            object.insert("reason".to_string(), String::from_utf8_lossy(reason).into());
-        }
-        out.events.push(event.to_string());
     }
 
     /// Queues a message for redelivery. `max_deliver` is checked when there is a receiver.
@@ -298,7 +299,7 @@ impl Consumer {
         if self.config.is_at_max_deliver(entry.deliveries()) {
             let entry = *entry;
             self.position.pending.mark_ack_proposed(seq);
-            self.emit_advisory("max_deliver", &entry, None, out);
+            self.emit_advisory(NotificationKind::MaxDeliver, &entry, b"", out);
             let is_dead_letter = self.propose_dead_letter(seq, Cause::MaxDeliver, out);
             let outcome = if is_dead_letter { AckOutcome::Acked } else { AckOutcome::Exhausted };
             self.propose_ack(outcome, (seq, entry.consumer_seq), b"", out);

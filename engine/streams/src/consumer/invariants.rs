@@ -1,8 +1,8 @@
 //! The rules that a consumer's state obeys between calls. Tests, simulators and fuzzers check them.
 
-use super::config::AckPolicy;
 use super::pending::{PendingEntry, PARKED};
 use super::{Consumer, Consumers};
+use crate::api::AckPolicy;
 use crate::store::{BlockStorage, Store};
 
 impl Consumer {

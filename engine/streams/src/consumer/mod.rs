@@ -4,8 +4,6 @@
 //! changes. A consumer accesses its stream only through a [`ConsumerContext`].
 
 mod ack;
-mod api_info;
-mod config;
 mod dead_letter;
 mod deliver;
 mod dispatch;
@@ -31,14 +29,12 @@ mod timers;
 use std::collections::VecDeque;
 
 use natsfleet_core::collections::hash::Rng;
-use serde::Serialize;
 
-pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
+pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
 pub(crate) use handlers::AckRecord;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
-pub(crate) use state::ConsumerState;
 
 use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
@@ -61,15 +57,6 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) now_ns: i64,
     pub(crate) format: Format,
-}
-
-/// A consumer without its state.
-#[derive(Debug, Serialize)]
-pub(crate) struct Definition<'a> {
-    name: &'a str,
-    created: &'a str,
-    config: &'a ConsumerConfig,
-    watch: u64,
 }
 
 /// Maximum length of a `DeliveryRun`.
@@ -383,12 +370,6 @@ impl Consumer {
                 body.extend_from_slice(&run.length.to_le_bytes());
             }
         });
-    }
-
-    /// Returns what the control plane needs to serve the consumer. Unlike `info`, it reads nothing from the store.
-    pub(crate) fn definition(&self, setup: &StreamSetup) -> Definition<'_> {
-        let watch = u64::from(setup.group) << 32 | u64::from(self.number);
-        Definition { name: &self.name, created: &self.created, config: &self.config, watch }
     }
 
     pub(crate) fn save(&self, out: &mut Vec<u8>) {

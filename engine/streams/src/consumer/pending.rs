@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::config::ConsumerConfig;
+use crate::api::ConsumerConfig;
 
 /// Deadline of an entry without a timer: it is queued for redelivery, or its ack is being replicated.
 pub(super) const PARKED: i64 = i64::MAX;

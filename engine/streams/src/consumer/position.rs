@@ -5,21 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::config::AckPolicy;
 use super::pending::{Pending, PendingEntry, PARKED};
+use super::AckPolicy;
+pub(super) use crate::api::SequencePair;
 use crate::encoding::binary::Reader;
 use crate::store::{BlockStorage, Filter, Store};
-
-/// A consumer sequence and its stream sequence.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SequencePair {
-    #[serde(rename = "consumer_seq")]
-    pub(crate) consumer: u64,
-    #[serde(rename = "stream_seq")]
-    pub(crate) stream: u64,
-}
 
 /// A consumer's delivery and ack state.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! Priority groups: the pinned client and overflow policies.
 
 use natsfleet_core::collections::hash::Rng;
-use serde_json::json;
 
-use super::config::PriorityPolicy;
 use super::pull::{PullRequest, NEVER};
 use super::{status, Consumer, ConsumerContext};
+use crate::api::PriorityPolicy;
+use crate::api::{Notification, NotificationKind};
 use crate::store::BlockStorage;
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -95,8 +95,8 @@ impl Consumer {
         request.pin = random_id(ctx.rng, 22).into();
         let until_ns = ctx.now_ns.saturating_add(self.config.priority_timeout);
         let pin = Pin { group: request.group.clone(), id: request.pin.clone(), since_ns: ctx.now_ns, until_ns };
-        let event = json!({"what": "pinned", "consumer": self.name, "group": pin.group, "pinned_id": pin.id});
-        ctx.out.events.push(event.to_string());
+        let (group, pinned_id) = (pin.group.to_string(), pin.id.to_string());
+        ctx.out.events.push(Notification { group, pinned_id, ..NotificationKind::Pinned.of(&self.name) });
         self.leader.pin = Some(pin);
         true
     }
@@ -104,8 +104,8 @@ impl Consumer {
     /// Removes the pin. Its waiting requests end when there is a message for them.
     pub(crate) fn unpin<B: BlockStorage>(&mut self, group: &str, reason: &str, ctx: &mut ConsumerContext<'_, B>) {
         self.leader.pin = None;
-        let event = json!({"what": "unpinned", "consumer": self.name, "group": group, "reason": reason});
-        ctx.out.events.push(event.to_string());
+        let (group, reason) = (group.into(), reason.into());
+        ctx.out.events.push(Notification { group, reason, ..NotificationKind::Unpinned.of(&self.name) });
     }
 
     /// Unpins a client that has not pulled within `priority_timeout`.

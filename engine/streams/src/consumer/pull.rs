@@ -6,9 +6,9 @@ use natsfleet_core::subjects::permissions::ReadScope;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::config::{ConsumerConfig, PriorityPolicy};
 use super::status::Remaining;
 use crate::api::API_LEVEL;
+use crate::api::{ConsumerConfig, PriorityPolicy};
 use crate::encoding::headers::fields;
 use crate::encoding::times::format_duration;
 use crate::store::{BlockStorage, Store};

@@ -1,6 +1,6 @@
 //! Push consumer state: interest, flow control and rate limiting.
 
-use super::config::ConsumerConfig;
+use crate::api::ConsumerConfig;
 
 /// The flow control window starts at a sixteenth of this and doubles with each response.
 const WINDOW_MAX: u64 = 32 << 20;

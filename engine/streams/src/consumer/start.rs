@@ -1,8 +1,8 @@
 //! Where a new consumer starts.
 
-use super::config::{ConsumerConfig, DeliverPolicy};
 use super::position::Position;
 use crate::api::StreamContext;
+use crate::api::{ConsumerConfig, DeliverPolicy};
 use crate::encoding::times::parse_time;
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};

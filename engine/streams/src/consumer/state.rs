@@ -1,33 +1,11 @@
-//! A consumer's position in the JSON form of nats-server's backups.
-
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
+//! Saves a consumer's position for a backup, and sets it from one.
 
 use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
+use crate::api::{ConsumerState, PendingMessage};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Store};
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PendingMessage {
-    sequence: u64,
-    #[serde(default)]
-    timestamp: i64,
-}
-
-/// A consumer's delivery and ack state. Maps are keyed by stream sequence.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ConsumerState {
-    delivered: SequencePair,
-    ack_floor: SequencePair,
-    pending: BTreeMap<u64, PendingMessage>,
-    /// Deliveries after the first.
-    redelivered: BTreeMap<u64, u32>,
-}
 
 impl Consumer {
     pub(crate) fn state(&self) -> ConsumerState {

@@ -1,12 +1,11 @@
 //! Consumer timers: redelivery, heartbeats, pull expiry and inactivity.
 
-use serde_json::json;
-
-use super::config::AckPolicy;
 use super::position::SequencePair;
 use super::pull::{PullRequest, NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
+use crate::api::AckPolicy;
 use crate::api::Address;
+use crate::api::{Notification, NotificationKind};
 use crate::store::BlockStorage;
 
 /// Maximum delay before deliveries are proposed to the Raft log.
@@ -94,13 +93,16 @@ impl Consumer {
         }
         if self.paused_until_ns != i64::MIN && self.paused_until_ns <= now_ns {
             self.paused_until_ns = i64::MIN;
-            let event = json!({"what": "resumed", "consumer": self.name, "pause_until": self.config.pause_until});
-            ctx.out.events.push(event.to_string());
+            let event = Notification {
+                pause_until: self.config.pause_until.clone(),
+                ..NotificationKind::Resumed.of(&self.name)
+            };
+            ctx.out.events.push(event);
         }
         self.expire_holds(now_ns);
         self.expire_pin(ctx);
         if self.idle_due_ns() <= now_ns {
-            ctx.out.events.push(json!({"what": "inactive", "consumer": self.name}).to_string());
+            ctx.out.events.push(NotificationKind::Inactive.of(&self.name));
             self.leader.active_ns = now_ns + (INACTIVE_REPEAT_MIN_NS - self.config.inactive_threshold).max(0);
         }
         self.detect_stall(ctx);
@@ -157,7 +159,7 @@ impl Consumer {
         } else if self.leader.stuck_since_ns == 0 {
             self.leader.stuck_since_ns = ctx.now_ns;
         } else if ctx.now_ns - self.leader.stuck_since_ns >= STUCK_NS {
-            ctx.out.events.push(json!({"what": "stuck", "consumer": self.name}).to_string());
+            ctx.out.events.push(NotificationKind::Stuck.of(&self.name));
             self.leader.stuck_since_ns = ctx.now_ns;
             self.leader.num_pending = None; // the cached count may be wrong
         }

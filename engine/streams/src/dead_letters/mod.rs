@@ -11,8 +11,6 @@ mod outbox;
 mod queue;
 mod wire;
 
-use serde_json::Value;
-
 use crate::api::{ApiError, Effects, StreamContext, StreamSetup};
 use crate::consumer::{Consumers, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
@@ -63,10 +61,9 @@ impl DeadLetters {
         }
     }
 
-    /// Applies the settings of the created or updated consumer that `info` describes.
-    pub(crate) fn configure_consumer(&self, info: &Value, consumers: &mut Consumers) {
-        let name = info.get("name").and_then(Value::as_str).filter(|_| self.is_enabled);
-        if let Some(consumer) = name.and_then(|name| consumers.by_name(name.as_bytes())) {
+    /// Applies the settings of a created or updated consumer.
+    pub(crate) fn configure_consumer(&self, name: &str, consumers: &mut Consumers) {
+        if let Some(consumer) = consumers.by_name(name.as_bytes()).filter(|_| self.is_enabled) {
             self.outbox.update_gate(consumer);
         }
     }

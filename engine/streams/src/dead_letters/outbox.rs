@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{json, Value};
-
 use super::letter::Letter;
 use super::queue::{Load, Queue};
 use super::wire::{read_text, Receipt};
+use crate::api::{ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage};
 use crate::api::{Effects, StreamContext};
 use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
@@ -64,11 +63,10 @@ impl Outbox {
         let Some(queue) = self.queues.get_mut(receipt.target) else { return };
         while let Some(letter) = queue.pop_through(receipt.last_id) {
             if ctx.is_leader && (!is_stored || letter.lacks_content(contents.store())) {
-                let event = json!({
-                    "what": if is_stored { "dead_letter_removed" } else { "dead_letter_looped" },
-                    "consumer": letter.consumer, "target": receipt.target, "stream_seq": letter.seq,
-                });
-                ctx.out.events.push(event.to_string());
+                let kind =
+                    if is_stored { NotificationKind::DeadLetterRemoved } else { NotificationKind::DeadLetterLooped };
+                let (target, stream_seq) = (receipt.target.into(), letter.seq);
+                ctx.out.events.push(Notification { target, stream_seq, ..kind.of(&letter.consumer) });
             }
             contents.holds_mut().remove(letter.seq);
             if is_stored {
@@ -156,43 +154,24 @@ impl Outbox {
         self.queues.is_empty()
     }
 
-    /// Adds `dead_letters` to the info of a consumer that has waiting letters.
-    pub(crate) fn extend_info(&self, info: Value) -> Value {
-        let name = info.get("name").cloned().unwrap_or_default();
-        self.add_backlogs(info, |letter| name == letter.consumer)
-    }
-
-    /// Adds `dead_letters` to the stream's info. This includes the letters of deleted consumers.
-    pub(crate) fn extend_stream_info(&self, info: Value) -> Value {
-        self.add_backlogs(info, |_| true)
-    }
-
-    fn add_backlogs(&self, mut info: Value, counts: impl Fn(&Letter) -> bool) -> Value {
+    /// Counts the waiting letters of one consumer by target, or those of all, which includes deleted consumers.
+    pub(crate) fn describe(&self, consumer: Option<&str>) -> Vec<DeadLetterBacklog> {
         let describe = |(target, queue): (&String, &Queue)| {
-            let pending = queue.letters().iter().filter(|letter| counts(letter)).count();
-            (pending > 0).then(|| json!({"stream": target, "pending": pending, "error": queue.error()}))
+            let is_counted = |letter: &&Letter| consumer.is_none_or(|name| *name == *letter.consumer);
+            let pending = queue.letters().iter().filter(is_counted).count();
+            (pending > 0).then(|| DeadLetterBacklog { stream: target.clone(), pending, error: queue.error().into() })
         };
-        let backlogs: Vec<Value> = self.queues.iter().filter_map(describe).collect();
-        if let Some(object) = info.as_object_mut().filter(|_| !backlogs.is_empty()) {
-            object.insert("dead_letters".into(), backlogs.into());
-        }
-        info
+        self.queues.iter().filter_map(describe).collect()
     }
 
     /// Lists a consumer's waiting letters as unacknowledged in its backup, whose format has no place for an outbox.
-    pub(crate) fn extend_backup(&self, mut backup: Value) -> Value {
-        let name = backup.get("name").cloned().unwrap_or_default();
-        let consumer_seq = backup.pointer("/state/delivered/consumer_seq").cloned();
-        for letter in self.queues.values().flat_map(Queue::letters).filter(|letter| name == letter.consumer) {
-            let mut insert = |path: &str, value: Value| {
-                backup.pointer_mut(path).and_then(Value::as_object_mut)?.insert(letter.seq.to_string(), value)
-            };
-            insert("/state/pending", json!({"Sequence": consumer_seq, "Timestamp": 0}));
+    pub(crate) fn extend_backup(&self, consumer: &str, state: &mut ConsumerState) {
+        for letter in self.queues.values().flat_map(Queue::letters).filter(|letter| *consumer == *letter.consumer) {
+            state.pending.insert(letter.seq, PendingMessage { sequence: state.delivered.consumer, timestamp: 0 });
             if letter.deliveries > 1 {
-                insert("/state/redelivered", json!(letter.deliveries - 1));
+                state.redelivered.insert(letter.seq, letter.deliveries - 1);
             }
         }
-        backup
     }
 
     pub(super) fn save(&self, out: &mut Writer<'_>) {

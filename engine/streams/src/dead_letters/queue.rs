@@ -2,11 +2,10 @@
 
 use std::collections::VecDeque;
 
-use serde_json::json;
-
 use super::letter::{Letter, Unsendable};
 use super::wire::{self, Batch, Receipt, LOOPED, RECEIPT};
 use crate::api::{Effects, StreamContext};
+use crate::api::{Notification, NotificationKind};
 use crate::entry::{push_record, RecordKind};
 use crate::store::{BlockStorage, Store};
 
@@ -150,8 +149,12 @@ impl Queue {
     fn report(&mut self, target: &str, error: &str, out: &mut Effects) {
         if self.attempts.error != error {
             self.attempts.error = error.into();
-            let what = if error.is_empty() { "dead_letters_resumed" } else { "dead_letters_stuck" };
-            out.events.push(json!({"what": what, "target": target, "reason": error}).to_string());
+            let kind = if error.is_empty() {
+                NotificationKind::DeadLettersResumed
+            } else {
+                NotificationKind::DeadLettersStuck
+            };
+            out.events.push(Notification { target: target.into(), reason: error.into(), ..kind.bare() });
         }
     }
 }

@@ -56,6 +56,13 @@ impl Fields<'_> {
         self
     }
 
+    /// Writes a value whose strings need no HTML escapes.
+    pub fn value(&mut self, key: &str, value: &impl serde::Serialize) -> &mut Self {
+        // Writing to a vector cannot fail.
+        _ = serde_json::to_writer(&mut *self.raw(key).0, value);
+        self
+    }
+
     /// `i64::MIN` becomes [`UNSET`].
     pub fn time(&mut self, key: &str, time_ns: i64) -> &mut Self {
         self.raw(key).raw("\"");

@@ -4,3 +4,8 @@ pub(crate) mod binary;
 pub(crate) mod headers;
 pub(crate) mod json;
 pub(crate) mod times;
+
+/// For `skip_serializing_if`.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

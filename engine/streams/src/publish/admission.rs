@@ -13,11 +13,11 @@ use super::Ingest;
 use crate::api::{ApiError, Discard, StreamContext};
 use crate::encoding::headers::{parse_ttl_as, push_line, push_with, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::ScheduleHeaders;
 use crate::store::BlockStorage;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Maximum stored size of a message.
 pub(crate) const RECORD_BYTES_MAX: u64 = 32 << 20;

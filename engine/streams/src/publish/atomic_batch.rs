@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-
 use super::admission::{Admission, Candidate};
 use super::batch_limits::{AppliedLimits, ID_BYTES_MAX};
 use super::format1;
@@ -14,13 +12,14 @@ use super::pub_ack::PublishOutcome;
 use super::validation::{check_before_batch, check_bytes, require, supports_api_level, StagedTotals};
 use super::Ingest;
 use crate::api::{ApiError, StreamContext};
+use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{push_line, push_with, push_without, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// An uncommitted atomic batch.
 #[derive(Debug, Default, Clone)]
@@ -123,7 +122,11 @@ impl AtomicBatches {
     pub(super) fn abandon(&mut self, id: &[u8], reason: &str, ctx: &mut StreamContext<'_>) {
         if self.batches.remove(id).is_some() && ctx.is_leader {
             let id = String::from_utf8_lossy(id);
-            ctx.out.events.push(json!({"what": "batch_abandoned", "batch": id, "reason": reason}).to_string());
+            ctx.out.events.push(Notification {
+                batch: id.to_string(),
+                reason: reason.into(),
+                ..NotificationKind::BatchAbandoned.bare()
+            });
         }
     }
 

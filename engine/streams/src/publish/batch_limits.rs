@@ -1,7 +1,5 @@
 //! Limits on open batches. Nodes can be configured differently, so replicas apply what the leader writes to the log.
 
-use serde::Deserialize;
-
 use crate::encoding::binary::Reader;
 
 const MESSAGES_MAX: u64 = 1000;
@@ -11,8 +9,7 @@ const PER_NODE_MAX: OpenBatches = OpenBatches { atomic: 1000, fast: 50_000 };
 pub(super) const ID_BYTES_MAX: usize = 64;
 
 /// A node's `jetstream { limits { batch } }`. A value below 1 selects the default.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct BatchLimits {
     /// Open batches of each kind in one stream.
     pub max_inflight_per_stream: i64,

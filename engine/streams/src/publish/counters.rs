@@ -8,8 +8,8 @@ use super::validation::require;
 use crate::api::{ApiError, StreamConfig};
 use crate::encoding::headers::{fields, push_line, push_without, PublishHeaders};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 const PREFIX: &[u8] = b"{\"val\":\"";
 const SOURCES_HEADER: &str = "Nats-Counter-Sources";

@@ -5,9 +5,9 @@ use super::Ingest;
 use crate::api::{ApiError, Discard, StreamContext};
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 impl Ingest {
     /// Stores a dead letter. Unlike a publish, it is rejected if the stream would discard it at once. The fixed size

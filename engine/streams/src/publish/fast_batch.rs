@@ -15,10 +15,10 @@ use crate::api::{ApiError, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_digits, without_header, PublishHeaders};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 const REPLY_SUFFIX: &[u8] = b".$FI";
 /// Default and maximum number of messages between acks.
@@ -210,7 +210,7 @@ pub(super) fn format_gap(expected: u64, batch_seq: u64) -> String {
 }
 
 pub(super) fn format_error(batch_seq: u64, error: &ApiError) -> String {
-    let error = serde_json::json!({"code": error.code, "err_code": error.err_code, "description": error.description});
+    let error = serde_json::to_string(error).unwrap_or_default();
     format!(r#"{{"type":"err","seq":{batch_seq},"error":{error}}}"#)
 }
 

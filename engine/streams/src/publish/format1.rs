@@ -13,10 +13,10 @@ use super::Ingest;
 use crate::api::{ApiError, StreamConfig, StreamContext};
 use crate::encoding::headers::PublishHeaders;
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 const ATOMIC_SEQ_MAX: u64 = 1000;
 const FAST_BATCHES_MAX: usize = 1000;

@@ -12,11 +12,11 @@ use crate::api::StreamConfig;
 use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::headers::{parse_ttl_as, push_line, push_without};
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::{find_zone, Firing, ScheduleHeaders, HEADER_PREFIX, PURGE};
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Maximum number of schedules that fire in one entry.
 const FIRINGS_MAX: usize = 4096;

@@ -6,9 +6,9 @@ use super::counters::Counter;
 use crate::api::{ApiError, Discard, StreamConfig, API_LEVEL};
 use crate::encoding::headers::PublishHeaders;
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Totals of the preceding messages in the same atomic batch.
 #[derive(Debug, Default)]

@@ -2,8 +2,10 @@
 
 use std::fmt;
 
+use natsfleet_core::protocol::error_codes::ErrorCode;
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 
+use crate::api::ApiError;
 use crate::encoding::times::parse_time;
 
 /// A request. As in nats-server, field names ignore case, `null` means absent and the last duplicate wins.
@@ -22,6 +24,19 @@ pub(crate) struct GetRequest {
 }
 
 impl GetRequest {
+    /// Builds a request for one message. `start_time` is empty if there is none.
+    pub(crate) fn single(
+        seq: u64,
+        last_by_subj: String,
+        next_by_subj: String,
+        start_time: &str,
+        no_hdr: bool,
+    ) -> Result<Self, ApiError> {
+        let invalid = || ApiError::new(ErrorCode::InvalidJson, "invalid JSON: invalid time");
+        let start_time_ns = (!start_time.is_empty()).then(|| parse_time(start_time).ok_or_else(invalid)).transpose()?;
+        Ok(Self { seq, last_by_subj, next_by_subj, start_time_ns, no_hdr, ..Self::default() })
+    }
+
     /// Returns whether a sequence, subject or time selects a message.
     pub(super) fn has_selector(&self) -> bool {
         self.has_position() || !self.last_by_subj.is_empty()

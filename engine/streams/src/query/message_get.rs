@@ -1,12 +1,10 @@
-//! Message get: selects one message and returns it as JSON.
-
-use serde_json::{json, Map, Value};
+//! Message get: selects one message.
 
 use super::GetRequest;
-use crate::api::ApiError;
+use crate::api::{ApiError, StoredMessage};
 use crate::encoding::times::format_time;
-use crate::error_codes::ErrorCode;
 use crate::store::{BlockStorage, Filter, Store, Unreadable};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Returns the sequence that a request selects.
 pub(super) fn find_message(
@@ -26,23 +24,22 @@ pub(super) fn find_message(
     }))
 }
 
-pub(crate) fn get_message(store: &mut Store<impl BlockStorage>, request: &GetRequest) -> Result<Value, ApiError> {
+pub(crate) fn get_message(
+    store: &mut Store<impl BlockStorage>,
+    request: &GetRequest,
+) -> Result<StoredMessage, ApiError> {
     if !request.has_selector() || request.has_conflicting_selectors() || request.batch > 0 || request.max_bytes > 0 {
         return Err(ErrorCode::BadRequest.into());
     }
     let seq = find_message(store, request)?.ok_or(ErrorCode::MessageNotFound)?;
     let message = store.message(seq)?.ok_or(ErrorCode::MessageNotFound)?;
-    let mut object = Map::new();
-    object.insert("subject".to_string(), String::from_utf8_lossy(message.subject).into());
-    object.insert("seq".to_string(), message.seq.into());
-    if !message.headers.is_empty() && !request.no_hdr {
-        object.insert("hdrs".to_string(), base64(message.headers).into());
-    }
-    if !message.payload.is_empty() {
-        object.insert("data".to_string(), base64(message.payload).into());
-    }
-    object.insert("time".to_string(), format_time(message.time_ns).into());
-    Ok(json!({"message": object}))
+    Ok(StoredMessage {
+        subject: String::from_utf8_lossy(message.subject).into(),
+        seq: message.seq,
+        hdrs: if request.no_hdr { String::new() } else { base64(message.headers) },
+        data: base64(message.payload),
+        time: format_time(message.time_ns),
+    })
 }
 
 /// Standard base64 with padding.

@@ -9,11 +9,11 @@ pub use direct_get::Freshness;
 pub(crate) use direct_get::{direct_get, push_origin};
 pub(crate) use get_request::GetRequest;
 pub(crate) use message_get::get_message;
-pub(crate) use stream_info::{lost_info, stream_info, InfoRequest};
+pub(crate) use stream_info::stream_info;
 
 use crate::api::ApiError;
-use crate::error_codes::ErrorCode;
 use crate::store::Unreadable;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 impl From<Unreadable> for ApiError {
     fn from(unreadable: Unreadable) -> Self {

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use serde_json::{json, Value};
 
 use super::*;
+use crate::api::Query;
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
 use crate::stream::{decode_messages, InboundKind, StreamConfig, StreamSetup};
@@ -148,7 +149,7 @@ impl Group {
     }
 
     fn command(&mut self, command: Value) {
-        self.nodes[0].stream.submit_command(&command.to_string(), 1, self.now_ns, &mut self.out);
+        self.nodes[0].stream.submit_command(serde_json::from_value(command).unwrap(), 1, self.now_ns, &mut self.out);
         self.commit(&[]);
     }
 
@@ -241,8 +242,7 @@ impl Group {
 
 /// Returns what the consumer has delivered, if there is one.
 fn position<B: BlockStorage>(stream: &mut Stream<B>) -> Value {
-    let states: Value = serde_json::from_str(&stream.query(r#"{"states":{}}"#, 0).unwrap()).unwrap();
-    states["consumers"][0]["state"]["delivered"].clone()
+    json!(stream.query(Query::ConsumerStates {}, 0).unwrap())[0]["state"]["delivered"].clone()
 }
 
 fn content<B: BlockStorage>(stream: &mut Stream<B>) -> Vec<u8> {
@@ -264,8 +264,8 @@ fn consumer_waits_for_the_repair() {
         group.consumer(config);
         group.pull(pull);
         assert_eq!(group.run(), "m-1.m-2.");
-        let info = group.nodes[0].stream.query(r#"{"consumer":{"name":"C"}}"#, group.now_ns).unwrap();
-        assert!(info.contains(r#""num_pending":7"#), "{info}");
+        let info = group.nodes[0].stream.query(Query::Consumer { name: "C".into() }, group.now_ns).unwrap();
+        assert_eq!(json!(info)["num_pending"], 7, "{info:?}");
         group.set_followers_reachable(true);
         assert!(group.run().starts_with("m-3.m-4.m-5.m-6.m-7.m-8.m-9."));
         group.assert_healed();
@@ -297,7 +297,7 @@ fn gets_and_backups_fail_with_the_cause() {
         let by_time = r#"{"start_time":"1970-01-01T00:00:05Z"}"#;
         let gets = [r#"{"seq":5}"#, r#"{"last_by_subj":"a.5"}"#, r#"{"next_by_subj":"a.5"}"#, by_time];
         for get in gets {
-            let error = stream.query(&format!(r#"{{"message":{get}}}"#), 0).unwrap_err();
+            let error = stream.query(serde_json::from_str(&format!(r#"{{"message":{get}}}"#)).unwrap(), 0).unwrap_err();
             assert!(error.description.contains(cause), "{error:?}");
         }
         for get in gets.into_iter().chain([r#"{"seq":1,"batch":9}"#, r#"{"multi_last":["a.*"]}"#]) {
@@ -410,8 +410,7 @@ fn message_is_lost_only_when_every_replica_has_failed() {
     assert_eq!((group.run().as_str(), group.lost()), ("m-4.m-5.m-6.m-7.m-8.m-9.", vec![3]));
     assert_eq!(group.reports.iter().filter(|report| matches!(report, Action::Lost(_))).count(), 3);
     group.assert_healed();
-    let info = group.nodes[1].stream.query(r#"{"info":{}}"#, 0).unwrap();
-    assert_eq!(serde_json::from_str::<Value>(&info).unwrap()["state"]["lost"], json!({"msgs": [3], "bytes": 37}));
+    assert_eq!(json!(group.nodes[1].stream.state().lost), json!({"msgs": [3], "bytes": 37}));
 }
 
 #[test]

@@ -8,8 +8,7 @@ mod policy;
 
 pub(crate) use loading::Loading;
 
-use serde_json::json;
-
+use crate::api::{Notification, NotificationKind};
 use crate::api::{StreamContext, StreamSetup};
 use crate::consumer::{ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
@@ -214,11 +213,13 @@ impl<B: BlockStorage> Contents<B> {
             if let Some((consumer_seq, deliveries)) =
                 consumer.on_removed(seq).filter(|_| is_leader && reason != NO_ADVISORY)
             {
-                let event = json!({
-                    "what": "terminated", "consumer": consumer.name, "consumer_seq": consumer_seq, "stream_seq": seq,
-                    "deliveries": deliveries, "reason": reason,
+                ctx.out.events.push(Notification {
+                    consumer_seq,
+                    stream_seq: seq,
+                    deliveries: deliveries.into(),
+                    reason: reason.into(),
+                    ..NotificationKind::Terminated.of(&consumer.name)
                 });
-                ctx.out.events.push(event.to_string());
             }
         });
     }

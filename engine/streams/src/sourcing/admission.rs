@@ -9,10 +9,10 @@ use super::SourcedMessage;
 use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::publish::{check_discard_new, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::subjects::subject::has_wildcard;
 
 /// Why a message was not stored. Its source makes no progress until it is.

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use super::delivery::find_header;
 use crate::encoding::headers::{fields, push_line, push_with};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
 use crate::publish::BigInt;
 use crate::store::{BlockStorage, Store};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 const INCREMENT: &str = "Nats-Incr";
 const SOURCES: &str = "Nats-Counter-Sources";

@@ -1,7 +1,7 @@
 //! Mirrors and sources. A mirror keeps the origin's sequences; sourced messages are interleaved with the stream's own.
 //!
 //! The control plane creates a hidden consumer on the origin and binds its deliver subject to a source with the
-//! `follow` command. The leader checks for gaps and proposes each message in its final form. Each source's progress is
+//! `AttachSource` command. The leader checks for gaps and proposes each message in its final form. Each source's progress is
 //! replicated and persistent; a recreated origin is read from its beginning, and one that has lost its tail from
 //! the first sequence that it has used again.
 //!
@@ -20,13 +20,12 @@ mod table;
 mod unchecked;
 
 pub(crate) use record::SourcedMessage;
-pub(crate) use subscription::AttachSource;
 
 use std::collections::BTreeMap;
 
-use serde_json::{json, Value};
+use serde_json::Value;
 
-use crate::api::{ApiError, Effects, StreamConfig, StreamContext};
+use crate::api::{ApiError, AttachSource, Effects, SourceView, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
@@ -171,26 +170,29 @@ impl Sourcing {
     }
 
     /// Returns the progress, lag, idle time and error of all sources, or of those `like` one source configuration.
-    pub(crate) fn info(&self, like: Option<&Value>, now_ns: i64) -> Value {
+    pub(crate) fn views(&self, like: Option<&Value>, now_ns: i64) -> Vec<SourceView> {
         let source_info = |(index, Source { origin, subscription }): (usize, &Source)| {
             let progress = self.progress.get(&origin.key()).cloned().unwrap_or_default();
             let subscription = subscription.as_ref();
             let error = subscription.and_then(SourceSubscription::error);
             let last = progress.last_mark().unwrap_or_default();
-            json!({
-                "key": origin.key(), "index": index, "config": origin.config(),
-                "message_seq": last.seq, "message_time": last.time_ns,
-                "seq": progress.seq, "identity": String::from_utf8_lossy(&progress.identity),
-                "lag": subscription.map_or(0, SourceSubscription::lag),
-                "active": subscription.and_then(SourceSubscription::active_ns).map_or(-1, |at_ns| now_ns - at_ns),
-                "error": error.map(|e| json!({"code": e.code, "err_code": e.err_code, "description": e.description})),
-            })
+            SourceView {
+                key: origin.key(),
+                index,
+                config: origin.config().clone(),
+                seq: progress.seq,
+                message_seq: last.seq,
+                message_time: last.time_ns,
+                identity: String::from_utf8_lossy(&progress.identity).into(),
+                lag: subscription.map_or(0, SourceSubscription::lag),
+                active: subscription.and_then(SourceSubscription::active_ns).map_or(-1, |at_ns| now_ns - at_ns),
+                error: error.cloned(),
+            }
         };
-        let infos: Vec<Value> = match like {
+        match like {
             Some(config) => self.sources.find_like(config).map(source_info).collect(),
             None => self.sources.as_slice().iter().enumerate().map(source_info).collect(),
-        };
-        json!({"copies": infos})
+        }
     }
 
     pub(crate) fn save(&self, out: &mut Vec<u8>) {

@@ -1,8 +1,5 @@
 //! The leader's end of a consumer on an origin: gap detection, heartbeats and flow control.
 
-use serde::Deserialize;
-use serde_json::json;
-
 use super::admission::Rejection;
 use super::backlog::Backlog;
 use super::delivery::{copy_headers, find_header, parse_delivery_metadata, DeliveryMetadata};
@@ -10,26 +7,10 @@ use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::{Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
+use crate::api::{AttachSource, Notification, NotificationKind};
 use crate::encoding::headers::{push_number, push_with};
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};
-
-/// Command that binds a deliver subject to the source with this `key`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct AttachSource {
-    /// Identifies the source in `gap` events.
-    link: u64,
-    pub(super) key: u64,
-    deliver: String,
-    pub(super) identity: String,
-    /// The origin's name in `Nats-Stream-Source`.
-    label: String,
-    /// The origin sequence before the consumer's first delivery.
-    pub(super) after_seq: u64,
-    /// The consumer has the `flow_control` ack policy.
-    takes_acks: bool,
-}
 
 /// The sequences of a delivery in the consumer and in the origin.
 #[derive(Debug, Default, Clone, Copy)]
@@ -120,8 +101,10 @@ impl SourceSubscription {
                 self.stored_seq = seq;
                 return;
             }
-            Novelty::Reused => return self.report_history("origin_lost_tail", seq - 1, ctx.out),
-            Novelty::Restored(last_seq) => return self.report_history("origin_restored", last_seq, ctx.out),
+            Novelty::Reused => return self.report_history(NotificationKind::OriginLostTail, seq - 1, ctx.out),
+            Novelty::Restored(last_seq) => {
+                return self.report_history(NotificationKind::OriginRestored, last_seq, ctx.out)
+            }
         }
         let AttachSource { key, label, identity, .. } = &self.consumer;
         copy_headers(
@@ -190,7 +173,7 @@ impl SourceSubscription {
             return; // from the previous consumer
         }
         if matches!(outcome, Outcome::Looped) && !std::mem::replace(&mut self.has_looped, true) {
-            ctx.out.events.push(json!({"what": "source_looped", "source": self.consumer.link}).to_string());
+            ctx.out.events.push(Notification { source: self.consumer.link, ..NotificationKind::SourceLooped.bare() });
         }
         match outcome {
             Outcome::Stored | Outcome::Looped => {
@@ -249,15 +232,15 @@ impl SourceSubscription {
 
     /// Drops the current delivery and reports that the origin's history continues after `seq`. Like a gap, this ends
     /// the consumer's use.
-    fn report_history(&mut self, what: &str, seq: u64, out: &mut Effects) {
+    fn report_history(&mut self, kind: NotificationKind, seq: u64, out: &mut Effects) {
         (self.has_gap, self.pending) = (true, self.pending.saturating_add(1));
-        out.events.push(json!({"what": what, "source": self.consumer.link, "stream_seq": seq}).to_string());
+        out.events.push(Notification { source: self.consumer.link, stream_seq: seq, ..kind.bare() });
     }
 
     /// Reports a gap, so that the control plane recreates the consumer after the last stored message.
     fn report_gap(&mut self, out: &mut Effects) {
         if !std::mem::replace(&mut self.has_gap, true) {
-            out.events.push(json!({"what": "gap", "source": self.consumer.link}).to_string());
+            out.events.push(Notification { source: self.consumer.link, ..NotificationKind::Gap.bare() });
         }
     }
 }

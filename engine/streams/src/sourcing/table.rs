@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::origin::{fingerprint_of, Origin};
 use super::progress::Overlap;
-use super::subscription::{AttachSource, SourceSubscription};
+use super::subscription::SourceSubscription;
+use crate::api::AttachSource;
 
 /// A configured mirror or source.
 #[derive(Debug)]

@@ -29,8 +29,8 @@ impl<B: BlockStorage> Stream<B> {
         replicas: ReplicaList<'_>,
         now_ns: i64,
     ) -> Option<()> {
-        self.push_state(Fields(out).raw(&template.head).raw(r#","state":"#).0);
         let mut fields = Fields(out);
+        fields.raw(&template.head).value(r#","state":"#, &self.state());
         template.push_cluster(&mut fields, replicas)?;
         fields.time(r#","ts":"#, now_ns).raw("}");
         (!self.needs_repair()).then_some(())
@@ -51,10 +51,25 @@ impl<B: BlockStorage> Stream<B> {
         let mut unused = Effects::default();
         let ctx = &mut self.env.context(&mut unused);
         let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
-        let (consumer, mut fields) = (consumers.by_name(name)?, Fields(out));
-        consumer.push_progress(fields.raw(&template.head), &ctx);
+        let (view, mut fields) = (consumers.by_name(name)?.view(&ctx), Fields(out));
+        fields
+            .raw(&template.head)
+            .value(r#","delivered":"#, &view.delivered)
+            .value(r#","ack_floor":"#, &view.ack_floor);
+        fields.number(r#","num_ack_pending":"#, view.num_ack_pending);
+        fields.number(r#","num_redelivered":"#, view.num_redelivered);
+        fields.number(r#","num_waiting":"#, view.num_waiting).number(r#","num_pending":"#, view.num_pending);
         template.push_cluster(&mut fields, replicas)?;
-        consumer.push_status(&mut fields, now_ns);
+        if view.push_bound {
+            fields.raw(r#","push_bound":true"#);
+        }
+        if view.paused {
+            fields.number(r#","paused":true,"pause_remaining":"#, view.pause_remaining);
+        }
+        fields.time(r#","ts":"#, now_ns);
+        if !view.priority_groups.is_empty() {
+            fields.value(r#","priority_groups":"#, &view.priority_groups);
+        }
         fields.raw("}");
         (!self.needs_repair()).then_some(())
     }
@@ -66,12 +81,11 @@ impl<B: BlockStorage> Stream<B> {
         let found = get_message(self.contents.store_mut(), &request).ok()?;
         let mut fields = Fields(out);
         fields.raw(r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","message":"#);
-        for (at, (key, value)) in found.get("message")?.as_object()?.iter().enumerate() {
-            fields.string(if at == 0 { "{" } else { "," }, key.as_bytes());
-            match value.as_str() {
-                Some(text) => fields.string(":", text.as_bytes()),
-                None => fields.number(":", value.as_u64()?),
-            };
+        fields.string(r#"{"subject":"#, found.subject.as_bytes()).number(r#","seq":"#, found.seq);
+        for (key, text) in [(r#","hdrs":"#, found.hdrs), (r#","data":"#, found.data), (r#","time":"#, found.time)] {
+            if !text.is_empty() {
+                fields.string(key, text.as_bytes());
+            }
         }
         fields.raw("}}");
         (!self.needs_repair()).then_some(())

@@ -3,7 +3,7 @@
 //! An entry is applied in steps: the expiry of one message, one publish, or one other record. A step reads the stored
 //! messages that it needs before it changes anything, so an entry can stop at an unreadable one and continue later.
 
-use super::commands::check_command;
+use super::command_records::CommandRecord;
 use super::consumer_commands;
 use super::loss::Loss;
 use super::Stream;
@@ -32,7 +32,9 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns why a committed entry cannot be applied. Skipping it would make this replica differ from the others.
     pub fn check_entry(&self, data: &[u8]) -> Result<(), String> {
         let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
-        records.filter(|(kind, _)| *kind == RecordKind::Command).try_for_each(|(_, body)| check_command(body))
+        records
+            .filter(|(kind, _)| *kind == RecordKind::Command)
+            .try_for_each(|(_, body)| CommandRecord::read(body).map(drop))
     }
 
     /// Applies the rest of an entry.
@@ -130,9 +132,11 @@ impl<B: BlockStorage> Stream<B> {
             RecordKind::Command => match Loss::read(Reader(body)) {
                 Some(loss) => self.apply_loss(&loss, out),
                 None => {
-                    // The text follows the process ID and the request ID.
-                    consumer_commands::pin_reads(body.get(16..).unwrap_or_default(), contents)?;
-                    self.apply_command(Reader(body), out);
+                    // The caller has stopped the group at an entry that `check_entry` refuses.
+                    if let Ok(record) = CommandRecord::read(body) {
+                        consumer_commands::pin_reads(&record.command, contents)?;
+                        self.apply_command(record, out);
+                    }
                 }
             },
         }

@@ -1,54 +1,27 @@
 //! Control plane commands. They go through the Raft log, so every replica applies them at the same index.
 
-use serde::Deserialize;
-use serde_json::{json, Value};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
-use super::consumer_commands::{CreateConsumer, DeleteConsumer, Pause, Reset, SetState, Unpin};
+use super::command_records::{
+    CommandRecord, CommandV1, CreateConsumer, DeleteConsumer, DeleteMessage, EndBatch, Pause, Purge, Reset, SetState,
+    SourcePosition, NO_PROCESS,
+};
+use super::consumer_commands::unpin;
 use super::Stream;
-use crate::api::{ApiError, Effects, Storage, StreamConfig, StreamContext};
-use crate::backup::{propose_entries, EndBatch};
-use crate::encoding::binary::Reader;
-use crate::entry::{push_record, RecordKind};
-use crate::error_codes::ErrorCode;
-use crate::query::InfoRequest;
+use crate::api::{
+    ApiError, Command, CommandReply, Effects, LoadResult, PurgeResult, Storage, StreamConfig, StreamContext,
+};
+use crate::backup::propose_entries;
 use crate::retention::{Contents, Loading};
-use crate::sourcing::AttachSource;
+use crate::sourcing::Sourcing;
 use crate::store::BlockStorage;
-
-/// The process ID of a command that needs no response.
-pub(super) const NO_PROCESS: u64 = u64::MAX;
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "snake_case")]
-enum Command {
-    Update(Box<StreamConfig>),
-    Purge(Purge),
-    DeleteMessage(DeleteMessage),
-    CreateConsumer(Box<CreateConsumer>),
-    DeleteConsumer(DeleteConsumer),
-    Pause(Pause),
-    Reset(Reset),
-    Unpin(Unpin),
-    EndPulls {},
-    Follow(AttachSource),
-    EndBatch(EndBatch),
-    SetState(SetState),
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct Purge {
-    seq: u64,
-    filter: String,
-    keep: u64,
-}
 
 impl Purge {
     fn apply(
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         if ctx.config.sealed {
             return Err(ErrorCode::StreamSealed.into());
         }
@@ -58,16 +31,8 @@ impl Purge {
         if self.seq > 0 && self.keep > 0 {
             return Err(ErrorCode::BadRequest.into());
         }
-        Ok(json!({"purged": contents.purge(&self.filter, self.seq, self.keep, ctx)}))
+        Ok(CommandReply::Purge(PurgeResult { purged: contents.purge(&self.filter, self.seq, self.keep, ctx) }))
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DeleteMessage {
-    seq: u64,
-    #[serde(default)]
-    no_erase: bool,
 }
 
 impl DeleteMessage {
@@ -75,7 +40,7 @@ impl DeleteMessage {
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let (seq, totals) = (self.seq, contents.store().totals());
         if ctx.config.sealed {
             return Err(ErrorCode::StreamSealed.into());
@@ -92,100 +57,120 @@ impl DeleteMessage {
         }
         let deleted = if self.no_erase { contents.delete(seq, ctx) } else { contents.erase(seq, ctx) };
         match deleted {
-            true => Ok(json!({"success": true})),
+            true => Ok(CommandReply::Done(())),
             false => Err(ApiError::new(ErrorCode::SequenceNotFound, format!("sequence {seq} not found"))),
         }
     }
 }
 
+impl EndBatch {
+    fn apply(
+        &self,
+        sourcing: &mut Sourcing,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> LoadResult {
+        for &[mut from, last] in &self.remove {
+            while let Some(seq) = contents.store().next_from(from).filter(|&seq| seq <= last) {
+                contents.delete(seq, ctx);
+                from = seq + 1;
+            }
+        }
+        self.sources.iter().for_each(|position| sourcing.resume(position.source, position.seq));
+        let totals = contents.store().totals();
+        LoadResult { last_seq: totals.last_seq, messages: totals.messages }
+    }
+}
+
 impl<B: BlockStorage> Stream<B> {
-    /// Submits a control plane command: a JSON object with a single field.
-    ///
-    /// | Command | Value | Response |
-    /// |---|---|---|
-    /// | `update` | the full configuration | stream info |
-    /// | `purge` | `{seq, filter, keep}` | `{"purged": n}` |
-    /// | `delete_message` | `{seq, no_erase}` | `{"success": true}` |
-    /// | `create_consumer` | `{name, config, created}`; updates an existing consumer | consumer info |
-    /// | `delete_consumer` | `{name}` | `{"success": true}` |
-    /// | `pause` | `{name, pause_until}` | `{paused, pause_until, pause_remaining}` |
-    /// | `reset` | `{name, seq}` | consumer info and `reset_seq` |
-    /// | `set_state` | `{name, state}`: a consumer's position from a backup | `{}` |
-    /// | `end_batch` | `{remove, sources}`, after restored messages | `{last_seq, messages}` |
-    /// | `end_pulls` | `{}`: tells waiting pull requests that the stream is deleted | `{}` |
-    /// | `unpin` | `{name, group}` | `{}` |
-    /// | `follow` | `{link, key, deliver, identity, ..}`: binds a deliver subject to a source | `{}` |
+    /// Submits a command of the control plane.
     ///
     /// The response appears in [`Effects::responses`] under `request_id`, immediately or once the command is applied,
     /// and only in the submitting process.
-    pub fn submit_command(&mut self, text: &str, request_id: u64, now_ns: i64, out: &mut Effects) {
-        let command = serde_json::from_str(text);
-        match &command {
-            Ok(Command::CreateConsumer(create)) => create.prepare(&mut self.contents, &mut self.env.context(out)),
-            Ok(Command::Reset(reset)) => reset.prepare(&mut self.contents, out),
-            _ => {}
-        }
-        match command {
-            Err(error) => out
-                .responses
-                .push((request_id, Err(ApiError::new(ErrorCode::InvalidJson, format!("invalid JSON: {error}"))))),
-            Ok(Command::EndPulls {}) => {
+    pub fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, out: &mut Effects) {
+        let done = Ok(CommandReply::Done(()));
+        let command = match command {
+            // These three change only the leader's state.
+            Command::EndPulls {} => {
                 self.cancel_pull_requests("409 Consumer Deleted", out);
-                out.responses.push((request_id, Ok(json!({}).to_string())));
+                return out.responses.push((request_id, done));
             }
-            Ok(Command::Unpin(unpin)) => {
-                let response = unpin.apply(now_ns, &mut self.contents, &mut self.env.context(out));
-                out.responses.push((request_id, response.map(|response| response.to_string())));
+            Command::Unpin { name, group } => {
+                let result = unpin(&name, &group, now_ns, &mut self.contents, &mut self.env.context(out));
+                return out.responses.push((request_id, result.and(done)));
             }
-            Ok(Command::Follow(follow)) => {
-                self.sourcing.attach(follow, now_ns, out);
-                out.responses.push((request_id, Ok(json!({}).to_string())));
+            Command::AttachSource(source) => {
+                self.sourcing.attach(source, now_ns, out);
+                return out.responses.push((request_id, done));
             }
-            Ok(_) => propose_command(text, self.env.setup().process_id, request_id, out),
-        }
+            Command::Update { config } => CommandV1::Update(config),
+            Command::Purge { seq, filter, keep } => CommandV1::Purge(Purge { seq, filter, keep }),
+            Command::DeleteMessage { seq, no_erase } => CommandV1::DeleteMessage(DeleteMessage { seq, no_erase }),
+            Command::CreateConsumer { name, config, created } => {
+                let create = CreateConsumer { name, config, created };
+                create.prepare(&mut self.contents, &mut self.env.context(out));
+                CommandV1::CreateConsumer(create)
+            }
+            Command::DeleteConsumer { name } => CommandV1::DeleteConsumer(DeleteConsumer { name }),
+            Command::Pause { name, pause_until } => CommandV1::Pause(Pause { name, pause_until }),
+            Command::Reset { name, seq } => {
+                let reset = Reset { name, seq };
+                reset.prepare(&mut self.contents, out);
+                CommandV1::Reset(reset)
+            }
+            Command::SetState { name, state } => CommandV1::SetState(SetState { name, state }),
+            Command::EndBatch { remove, sources } => CommandV1::EndBatch(EndBatch {
+                remove: remove.iter().map(|range| [range.first, range.last]).collect(),
+                sources: sources.iter().map(|each| SourcePosition { source: each.source, seq: each.seq }).collect(),
+            }),
+        };
+        CommandRecord { process_id: self.env.setup().process_id, request_id, command }.propose(out);
     }
 
     /// Makes the configuration the first record of an empty log. Call after becoming leader. A replica that joins later
     /// is opened with the configuration of that time, and would otherwise apply the early entries under it.
     pub fn propose_initial_config(&self, out: &mut Effects) {
         if self.env.is_leader() && self.env.time_ns() == i64::MIN {
-            propose_command(&json!({"update": self.env.config()}).to_string(), NO_PROCESS, 0, out);
+            let command = CommandV1::Update(Box::new(self.env.config().clone()));
+            CommandRecord { process_id: NO_PROCESS, request_id: 0, command }.propose(out);
         }
     }
 
-    pub(super) fn apply_command(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
-        let (Some(process_id), Some(request_id)) = (rest.u64(), rest.u64()) else { return };
-        // The caller has stopped the group at an entry that `check_command` refuses.
-        let Ok(command) = serde_json::from_slice(rest.0) else { return };
-        let is_awaited = process_id == self.env.setup().process_id;
+    pub(super) fn apply_command(&mut self, record: CommandRecord, out: &mut Effects) {
+        let is_awaited = record.process_id == self.env.setup().process_id;
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
-        let response = match command {
-            Command::Update(config) => Ok(self.update(*config, out)),
-            Command::Purge(command) => command.apply(contents, ctx),
-            Command::DeleteMessage(command) => command.apply(contents, ctx).inspect(|_| {
+        let response = match record.command {
+            CommandV1::Update(config) => {
+                self.update(*config, out);
+                Ok(CommandReply::Done(()))
+            }
+            CommandV1::Purge(command) => command.apply(contents, ctx),
+            CommandV1::DeleteMessage(command) => command.apply(contents, ctx).inspect(|_| {
                 if !command.no_erase {
                     self.dead_letters.outbox_mut().erase(command.seq, contents.consumers_mut(), ctx.is_leader);
                 }
             }),
-            Command::CreateConsumer(command) => command
-                .apply(is_awaited, contents, ctx)
-                .inspect(|info| self.dead_letters.configure_consumer(info, contents.consumers_mut())),
-            Command::DeleteConsumer(command) => command.apply(contents, ctx),
-            Command::Pause(command) => command.apply(contents, ctx),
-            Command::Reset(command) => command.apply(contents, ctx),
-            Command::SetState(command) => command.apply(contents, ctx),
-            Command::EndBatch(command) => {
-                contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
-                Ok(command.apply(&mut self.sourcing, contents, ctx))
+            CommandV1::CreateConsumer(command) => {
+                let name = command.name.clone();
+                let reply = command.apply(is_awaited, contents, ctx);
+                self.dead_letters.configure_consumer(&name, contents.consumers_mut());
+                reply
             }
-            Command::Unpin(_) | Command::EndPulls {} | Command::Follow(_) => return,
+            CommandV1::DeleteConsumer(command) => command.apply(contents, ctx),
+            CommandV1::Pause(command) => command.apply(contents, ctx),
+            CommandV1::Reset(command) => command.apply(contents, ctx),
+            CommandV1::SetState(command) => command.apply(contents, ctx),
+            CommandV1::EndBatch(command) => {
+                contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
+                Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents, ctx)))
+            }
         };
         if is_awaited {
-            out.responses.push((request_id, response.map(|response| response.to_string())));
+            out.responses.push((record.request_id, response));
         }
     }
 
-    fn update(&mut self, config: StreamConfig, out: &mut Effects) -> Value {
+    fn update(&mut self, config: StreamConfig, out: &mut Effects) {
         let previous = self.env.replace_config(config);
         self.configure_parts();
         // An import ends with the update that activates the stream.
@@ -199,7 +184,6 @@ impl<B: BlockStorage> Stream<B> {
         if previous.retention != self.env.config().retention {
             self.contents.release_from(0, &mut self.env.context(out));
         }
-        self.info(&InfoRequest::default())
     }
 
     /// Proposes the complete messages at the start of `entries` and returns the bytes consumed. An entry without a
@@ -207,19 +191,4 @@ impl<B: BlockStorage> Stream<B> {
     pub fn restore_messages(&self, entries: &[u8], out: &mut Effects) -> usize {
         propose_entries(entries, out)
     }
-}
-
-/// Returns why this release cannot apply the command in a record.
-pub(super) fn check_command(record: &[u8]) -> Result<(), String> {
-    let mut rest = Reader(record);
-    rest.u64().and(rest.u64()).ok_or("its command is truncated")?;
-    serde_json::from_slice::<Command>(rest.0).map(drop).map_err(|error| format!("its command does not parse: {error}"))
-}
-
-fn propose_command(text: &str, process_id: u64, request_id: u64, out: &mut Effects) {
-    push_record(&mut out.propose, RecordKind::Command, |body| {
-        body.extend_from_slice(&process_id.to_le_bytes());
-        body.extend_from_slice(&request_id.to_le_bytes());
-        body.extend_from_slice(text.as_bytes());
-    });
 }

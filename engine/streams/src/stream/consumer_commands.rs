@@ -1,51 +1,32 @@
 //! The commands that create, change and delete consumers.
 
-use serde::Deserialize;
-use serde_json::{json, Value};
-
+use super::command_records::{CommandV1, CreateConsumer, DeleteConsumer, Pause, Reset, SetState};
 use super::Stream;
-use crate::api::{ApiError, Effects, StreamContext};
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, ConsumerState, DeliverPolicy};
+use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy};
 use crate::encoding::times::{format_time, parse_time};
-use crate::error_codes::ErrorCode;
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Unreadable};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
-/// The commands that read stored messages, to find where a consumer starts.
-#[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum ReadingCommand {
-    CreateConsumer(Box<CreateConsumer>),
-    Reset(Reset),
-}
-
-/// Pins the messages that the command in `text` reads.
-pub(super) fn pin_reads(text: &[u8], contents: &mut Contents<impl BlockStorage>) -> Result<(), Unreadable> {
+/// Pins the messages that a command reads to find where a consumer starts.
+pub(super) fn pin_reads(command: &CommandV1, contents: &mut Contents<impl BlockStorage>) -> Result<(), Unreadable> {
     let start_ns = |config: &ConsumerConfig| {
         let is_by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
         is_by_time.then(|| parse_time(&config.opt_start_time).unwrap_or(i64::MIN))
     };
     let consumers = contents.consumers_mut();
-    let time_ns = match serde_json::from_slice(text) {
-        Ok(ReadingCommand::CreateConsumer(create)) if consumers.by_name(create.name.as_bytes()).is_none() => {
+    let time_ns = match command {
+        CommandV1::CreateConsumer(create) if consumers.by_name(create.name.as_bytes()).is_none() => {
             start_ns(&create.config)
         }
-        Ok(ReadingCommand::Reset(reset)) if reset.seq > 0 => {
+        CommandV1::Reset(reset) if reset.seq > 0 => {
             consumers.by_name(reset.name.as_bytes()).and_then(|consumer| start_ns(&consumer.config))
         }
         _ => None,
     };
     time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns))
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct CreateConsumer {
-    name: String,
-    config: ConsumerConfig,
-    #[serde(default)]
-    created: String,
 }
 
 impl CreateConsumer {
@@ -56,42 +37,38 @@ impl CreateConsumer {
         }
     }
 
-    /// Returns the consumer's info if a response `is_awaited`, and otherwise only its name.
+    /// Returns the consumer's state only if a response `is_awaited`.
     pub(super) fn apply(
         self,
         is_awaited: bool,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let Self { name, config, created } = self;
-        let unawaited = (!is_awaited).then(|| json!({"name": name}));
         let existing = contents
             .consumers_mut()
             .by_name(name.as_bytes())
             .map(|consumer| (consumer.number, consumer.first_needed()));
         let number = match existing {
             Some((number, first)) => {
-                contents.consumers_mut().update(number, |consumer| consumer.update(config, ctx));
+                contents.consumers_mut().update(number, |consumer| consumer.update(*config, ctx));
                 contents.release_from(first, ctx);
                 number
             }
             None => {
                 let number = contents.consumers_mut().next_number();
                 let created = if created.is_empty() { format_time(ctx.time_ns) } else { created };
-                let consumer = Consumer::new((number, name, created), config, contents.store_mut(), ctx);
+                let consumer = Consumer::new((number, name, created), *config, contents.store_mut(), ctx);
                 contents.consumers_mut().add(consumer);
                 contents.consumers_mut().set_consumer_leader(number, ctx.is_leader, ctx.setup, ctx.time_ns);
                 number
             }
         };
-        unawaited.map_or_else(|| consumer_info(number, contents, ctx), Ok)
+        match is_awaited {
+            true => view(number, contents, ctx).map(CommandReply::CreateConsumer),
+            false => Ok(CommandReply::Done(())),
+        }
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct DeleteConsumer {
-    name: String,
 }
 
 impl DeleteConsumer {
@@ -99,20 +76,12 @@ impl DeleteConsumer {
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let mut consumer = contents.consumers_mut().remove(&self.name).ok_or_else(consumer_not_found)?;
         consumer.cancel_requests("409 Consumer Deleted", ctx.setup.account, ctx.out);
         contents.on_consumer_deleted(consumer.first_needed(), ctx);
-        Ok(json!({"success": true}))
+        Ok(CommandReply::Done(()))
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Pause {
-    name: String,
-    #[serde(default)]
-    pause_until: String,
 }
 
 impl Pause {
@@ -120,7 +89,7 @@ impl Pause {
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let until_ns = parse_time(&self.pause_until).unwrap_or(i64::MIN);
         consumer.pause(until_ns, ctx.time_ns);
@@ -129,20 +98,9 @@ impl Pause {
         }
         let (number, paused) = (consumer.number, consumer.is_paused(ctx.time_ns));
         contents.consumers_mut().wake(number);
-        let until = format_time(until_ns);
-        Ok(match paused {
-            true => json!({"paused": true, "pause_until": until, "pause_remaining": until_ns - ctx.time_ns}),
-            false => json!({"paused": false, "pause_until": until}),
-        })
+        let pause_remaining = if paused { until_ns - ctx.time_ns } else { 0 };
+        Ok(CommandReply::Pause(PauseResult { paused, pause_until: format_time(until_ns), pause_remaining }))
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Reset {
-    name: String,
-    #[serde(default)]
-    seq: u64,
 }
 
 impl Reset {
@@ -157,7 +115,7 @@ impl Reset {
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let (number, floor, first) = (consumer.number, consumer.ack_floor(), consumer.first_needed());
         if self.seq > 0 {
@@ -180,19 +138,10 @@ impl Reset {
         let before = if self.seq > 0 { self.seq - 1 } else { floor };
         contents.consumers_mut().update(number, |consumer| consumer.reset(before));
         contents.release_from(first, ctx);
-        let mut info = consumer_info(number, contents, ctx)?;
-        if let Some(object) = info.as_object_mut() {
-            object.insert("reset_seq".to_string(), (before + 1).into());
-        }
-        Ok(info)
+        let mut view = view(number, contents, ctx)?;
+        view.reset_seq = before + 1;
+        Ok(CommandReply::Reset(view))
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct SetState {
-    name: String,
-    state: ConsumerState,
 }
 
 impl SetState {
@@ -200,7 +149,7 @@ impl SetState {
         &self,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<CommandReply, ApiError> {
         let (consumers, consumer_ctx) = contents.consumer_context(ctx.time_ns, ctx);
         let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
         let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
@@ -208,35 +157,28 @@ impl SetState {
         consumers.update(number, |consumer| consumer.set_state(&self.state, store, now_ns, format));
         consumers.check_refiltered(number, store);
         contents.release_from(first, ctx);
-        Ok(json!({}))
+        Ok(CommandReply::Done(()))
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Unpin {
-    name: String,
-    group: String,
-}
-
-impl Unpin {
-    pub(super) fn apply(
-        &self,
-        now_ns: i64,
-        contents: &mut Contents<impl BlockStorage>,
-        ctx: &mut StreamContext<'_>,
-    ) -> Result<Value, ApiError> {
-        let (consumers, mut ctx) = contents.consumer_context(now_ns, ctx);
-        let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
-        if !consumer.config.priority_groups.contains(&self.group) {
-            let text = "Provided priority group does not exist for this consumer";
-            return Err(ApiError::new(ErrorCode::PriorityGroupUnknown, text));
-        }
-        consumer.unpin(&self.group, "admin", &mut ctx);
-        let number = consumer.number;
-        consumers.wake(number);
-        Ok(json!({}))
+/// Unpins the client of a consumer's priority group.
+pub(super) fn unpin(
+    name: &str,
+    group: &str,
+    now_ns: i64,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) -> Result<(), ApiError> {
+    let (consumers, mut ctx) = contents.consumer_context(now_ns, ctx);
+    let consumer = consumers.by_name(name.as_bytes()).ok_or_else(consumer_not_found)?;
+    if !consumer.config.priority_groups.iter().any(|known| known == group) {
+        let text = "Provided priority group does not exist for this consumer";
+        return Err(ApiError::new(ErrorCode::PriorityGroupUnknown, text));
     }
+    consumer.unpin(group, "admin", &mut ctx);
+    let number = consumer.number;
+    consumers.wake(number);
+    Ok(())
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -246,14 +188,14 @@ impl<B: BlockStorage> Stream<B> {
     }
 }
 
-fn consumer_info(
+fn view(
     number: u32,
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
-) -> Result<Value, ApiError> {
-    let (consumers, mut ctx) = contents.consumer_context(ctx.time_ns, ctx);
+) -> Result<Box<ConsumerView>, ApiError> {
+    let (consumers, ctx) = contents.consumer_context(ctx.time_ns, ctx);
     let consumer = consumers.get_mut(number).ok_or_else(consumer_not_found)?;
-    Ok(consumer.info(&mut ctx))
+    Ok(Box::new(consumer.view(&ctx)))
 }
 
 fn consumer_not_found() -> ApiError {

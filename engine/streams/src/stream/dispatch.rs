@@ -1,5 +1,7 @@
 //! Dispatches inbound messages, leadership changes and timers to a stream and its consumers.
 
+use natsfleet_core::role_link::stream_input;
+
 use super::Stream;
 use crate::api::Effects;
 use crate::entry::InboundMessage;
@@ -8,32 +10,32 @@ use crate::store::BlockStorage;
 
 /// The kind of an inbound message, stored in the low four bits of its tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
+#[repr(u32)]
 pub enum InboundKind {
     /// A publish. It goes through the Raft log instead of `handle_inbound`.
-    Publish = 0,
+    Publish = stream_input::PUBLISH,
     /// `$JS.ACK.>` of the stream.
-    Ack = 1,
+    Ack = stream_input::ACK,
     /// `$JS.API.CONSUMER.MSG.NEXT.>` of the stream.
-    Pull = 2,
+    Pull = stream_input::PULL,
     /// `$JS.FC.>` of the stream.
-    FlowControl = 3,
+    FlowControl = stream_input::FLOW,
     /// `$JS.API.DIRECT.GET.>` of the stream.
-    DirectGet = 4,
+    DirectGet = stream_input::DIRECT_GET,
     /// A delivery had no subscriber. The payload is its `watch` (u64).
-    Undelivered = 5,
+    Undelivered = stream_input::UNDELIVERED,
     /// Interest in a deliver subject changed. The payload is `watch` (u64), then 1 or 0 (u8).
-    Interest = 6,
+    Interest = stream_input::INTEREST,
     /// A Raft packet from another node; not handled by the stream.
-    Packet = 7,
+    Packet = stream_input::PACKET,
     /// A message from the hidden consumer of a mirror or source.
-    Sourced = 8,
+    Sourced = stream_input::SOURCED,
     /// The inbox of a pull request has no interest: the inbox as subject, the consumer's `watch` (u64) as payload.
-    InboxGone = 9,
+    InboxGone = stream_input::INBOX_GONE,
     /// The deliveries are about to overflow a route (payload 1), or no longer are (0).
-    Pause = 10,
+    Pause = stream_input::PAUSE,
     /// Dead letters from another stream, or its receipt for them.
-    DeadLetter = 14,
+    DeadLetter = stream_input::DEAD_LETTER,
 }
 
 impl InboundKind {

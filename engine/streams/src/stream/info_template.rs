@@ -1,27 +1,23 @@
 //! The parts of stream and consumer info that the control plane has rendered for the engine (ADR-0039).
 
-use serde::Deserialize;
-
 use crate::encoding::json::Fields;
 use crate::raft::RaftStatus;
 
 /// A response without its changing parts, which are the state after `head`, the replicas after `middle`, and the time.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug)]
 pub struct InfoTemplate {
-    pub(crate) head: Box<str>,
-    middle: Box<str>,
-    has_replicas: bool,
-    tail: Box<str>,
+    pub head: Box<str>,
+    pub middle: Box<str>,
+    pub has_replicas: bool,
+    pub tail: Box<str>,
 }
 
 /// A follower as `cluster.replicas` names it.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug)]
 pub struct NamedPeer {
-    node: u32,
-    name: String,
-    peer: String,
+    pub node: u32,
+    pub name: String,
+    pub peer: String,
 }
 
 /// The followers of a group, in the order of the response, and their progress.

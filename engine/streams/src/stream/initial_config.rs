@@ -2,32 +2,18 @@
 //!
 //! Such a replica is opened with the current configuration, whose `first_seq` an update may have changed.
 
-use serde::Deserialize;
-
-use super::commands::NO_PROCESS;
+use super::command_records::{CommandRecord, CommandV1, NO_PROCESS};
 use super::Stream;
-use crate::encoding::binary::Reader;
 use crate::entry::{self, RecordKind};
 use crate::store::BlockStorage;
 
-#[derive(Deserialize)]
-struct InitialCommand {
-    update: InitialConfig,
-}
-
-#[derive(Deserialize)]
-struct InitialConfig {
-    #[serde(default)]
-    first_seq: u64,
-}
-
 /// Returns the `first_seq` of the initial configuration, if the entry starts with that.
 fn initial_first_seq(data: &[u8]) -> Option<u64> {
-    let (kind, body) = entry::decode(data)?.1.next()?;
-    let mut rest = Reader(body);
-    (kind == RecordKind::Command && rest.u64()? == NO_PROCESS).then_some(())?;
-    let _request_id = rest.u64()?;
-    serde_json::from_slice::<InitialCommand>(rest.0).ok().map(|command| command.update.first_seq)
+    let (_, body) = entry::decode(data)?.1.next().filter(|(kind, _)| *kind == RecordKind::Command)?;
+    match CommandRecord::read(body).ok()? {
+        CommandRecord { process_id: NO_PROCESS, command: CommandV1::Update(config), .. } => Some(config.first_seq),
+        _ => None,
+    }
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -59,10 +45,7 @@ mod tests {
             entry.push_records(&out.propose);
             let mut late = open(updated);
             late.apply(1, &entry.into_bytes(), &mut Effects::default());
-            let [mut late_state, mut leader_state] = [Vec::new(), Vec::new()];
-            late.push_state(&mut late_state);
-            leader.push_state(&mut leader_state);
-            assert_eq!(late_state, leader_state);
+            assert_eq!(late.state(), leader.state());
         }
     }
 }

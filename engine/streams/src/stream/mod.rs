@@ -19,6 +19,7 @@ mod api_reads;
 mod apply;
 mod backlog;
 mod checkpoint;
+mod command_records;
 mod commands;
 mod consumer_commands;
 mod digest;
@@ -31,7 +32,6 @@ mod log_progress;
 mod loss;
 mod publishing;
 mod queries;
-mod summary;
 #[cfg(test)]
 mod tests;
 mod tracing;

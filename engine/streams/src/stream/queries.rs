@@ -1,105 +1,58 @@
 //! Read-only queries: stream info, consumer info and message get.
 
-use serde::Deserialize;
-use serde_json::{json, Value};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 use super::Stream;
-use crate::api::{ApiError, Effects};
+use crate::api::{ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, StreamState, StreamView};
 use crate::backup::push_entries;
+use crate::consumer::Consumer;
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
-use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest, InfoRequest};
+use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest};
 use crate::store::{BlockStorage, Unreadable};
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "snake_case")]
-enum Query {
-    Info(InfoRequest),
-    Message(Box<GetRequest>),
-    Consumer(ConsumerName),
-    Consumers {
-        #[serde(default)]
-        names: Option<Vec<String>>,
-    },
-    Definitions {
-        #[serde(default)]
-        after: String,
-        limit: usize,
-    },
-    Names(NoArgs),
-    States(NoArgs),
-    #[serde(rename = "copies")]
-    Sources {
-        #[serde(default)]
-        like: Option<Value>,
-    },
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NoArgs {}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ConsumerName {
-    name: String,
-}
-
 impl<B: BlockStorage> Stream<B> {
-    /// Runs a query, a JSON object with a single field, and responds in JetStream API form.
-    ///
-    /// | Query | Value | Response |
-    /// |---|---|---|
-    /// | `info` | `{deleted_details, subjects_filter, offset}` | `{config, state, total, offset, limit}` |
-    /// | `message` | `{seq, last_by_subj, next_by_subj, start_time, no_hdr}` | `{"message": {..}}` |
-    /// | `consumer` | `{name}` | consumer info |
-    /// | `consumers` | `{names}`, or `{}` for all | `{"consumers": [consumer info]}` |
-    /// | `definitions` | `{after, limit}`: a page by name | `{"consumers": [{name, created, config, watch}]}` |
-    /// | `states` | `{}` | `{"consumers": [{name, config, state}]}`, for a backup |
-    /// | `names` | `{}` | `{"consumers": [names]}` |
-    /// | `copies` | `{like}`, or `{}` | `{"copies": [{key, config, seq, identity, lag, active, error}]}`, for each origin |
-    ///
-    /// Consumer info has three extra fields: `watch` (see [`super::InboundKind::Interest`]), `held_back` (why available
-    /// messages are not being delivered) and `stuck_since` (delivery is not blocked but has stalled, which is a fault).
-    pub fn query(&mut self, query: &str, now_ns: i64) -> Result<String, ApiError> {
-        let query = serde_json::from_str(query);
-        let query = query.map_err(|error| ApiError::new(ErrorCode::InvalidJson, format!("invalid JSON: {error}")))?;
+    /// Runs a query of the control plane.
+    pub fn query(&mut self, query: Query, now_ns: i64) -> Result<QueryReply, ApiError> {
         let mut unused = Effects::default();
         let ctx = &mut self.env.context(&mut unused);
-        let response = match query {
-            Query::Info(info) => self.info(&info),
-            Query::Message(request) => {
+        Ok(match query {
+            Query::Info(request) => QueryReply::Info(Box::new(self.info(&request))),
+            Query::Config {} => QueryReply::Config(Box::new(self.config().clone())),
+            Query::Message { seq, last_by_subj, next_by_subj, start_time, no_hdr } => {
                 self.stall().map_or(Ok(()), Err)?;
-                get_message(self.contents.store_mut(), &request)?
+                let request = GetRequest::single(seq, last_by_subj, next_by_subj, &start_time, no_hdr)?;
+                QueryReply::Message(get_message(self.contents.store_mut(), &request)?)
             }
-            Query::Sources { like } => self.sourcing.info(like.as_ref(), now_ns),
-            Query::States(_) => {
-                let all = self.contents.consumers_mut().iter_mut();
-                let states = all.map(
-                    |consumer| json!({"name": consumer.name, "config": consumer.config, "state": consumer.state()}),
-                );
-                json!({"consumers": states.map(|state| self.dead_letters.outbox().extend_backup(state)).collect::<Vec<_>>()})
+            Query::Sources { like } => QueryReply::Sources(self.sourcing.views(like.as_ref(), now_ns)),
+            Query::ConsumerStates {} => {
+                let back_up = |consumer: &mut Consumer| {
+                    let mut state = consumer.state();
+                    self.dead_letters.outbox().extend_backup(&consumer.name, &mut state);
+                    ConsumerBackup { name: consumer.name.clone(), config: consumer.config.clone(), state }
+                };
+                QueryReply::ConsumerStates(self.contents.consumers_mut().iter_mut().map(back_up).collect())
             }
-            Query::Names(_) => json!({"consumers": self.contents.consumers().names().collect::<Vec<_>>()}),
-            Query::Consumer(ConsumerName { name }) => {
-                let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
-                let consumer = consumers.by_name(name.as_bytes());
-                let info = consumer.ok_or_else(|| ApiError::from(ErrorCode::ConsumerNotFound))?.info(&mut ctx);
-                self.dead_letters.outbox().extend_info(info)
+            Query::Consumer { name } => {
+                let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
+                let mut view = consumers.by_name(name.as_bytes()).ok_or(ErrorCode::ConsumerNotFound)?.view(&ctx);
+                view.dead_letters = self.dead_letters.outbox().describe(Some(&name));
+                QueryReply::Consumer(Box::new(view))
             }
-            Query::Definitions { after, limit } => {
+            Query::ConsumerDefinitions { after, limit } => {
                 let page = self.contents.consumers().iter_after(&after).take(limit);
-                let page: Vec<_> = page.map(|consumer| consumer.definition(ctx.setup)).collect();
-                return Ok(format!(r#"{{"consumers":{}}}"#, serde_json::to_string(&page).unwrap_or_default()));
+                QueryReply::ConsumerDefinitions(page.map(|consumer| consumer.definition(ctx.setup)).collect())
             }
             Query::Consumers { names } => {
                 let names = names.unwrap_or_else(|| self.contents.consumers().names().map(str::to_string).collect());
-                let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
-                let infos = names.iter().filter_map(|name| Some(consumers.by_name(name.as_bytes())?.info(&mut ctx)));
-                json!({"consumers": infos.map(|info| self.dead_letters.outbox().extend_info(info)).collect::<Vec<_>>()})
+                let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
+                let views = names.iter().filter_map(|name| {
+                    let mut view = consumers.by_name(name.as_bytes())?.view(&ctx);
+                    view.dead_letters = self.dead_letters.outbox().describe(Some(name));
+                    Some(view)
+                });
+                QueryReply::Consumers(views.collect())
             }
-        };
-        Ok(response.to_string())
+        })
     }
 
     /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer.
@@ -120,10 +73,24 @@ impl<B: BlockStorage> Stream<B> {
         self.config().metadata.get("natsfleet.stale_reads").is_none_or(|value| value != "deny")
     }
 
-    /// Returns the `info` fields needed for totals across streams, without reading any file.
-    pub fn counters(&self) -> Value {
-        let (totals, consumers) = (self.contents.store().totals(), self.contents.consumers().visible_count());
-        json!({"state": {"messages": totals.messages, "bytes": totals.bytes, "consumer_count": consumers}})
+    /// Returns the `state` of stream info without options.
+    pub fn state(&mut self) -> StreamState {
+        self.info_without_letters(&InfoRequest::default()).state
+    }
+
+    /// Counts the stored messages.
+    pub fn messages(&self) -> u64 {
+        self.contents.store().totals().messages
+    }
+
+    /// Counts the consumers that the API lists.
+    pub fn visible_consumers(&self) -> usize {
+        self.contents.consumers().visible_count()
+    }
+
+    /// Counts the consumers, including the direct consumers of mirrors and sources.
+    pub fn total_consumers(&self) -> usize {
+        self.contents.consumers().names().len()
     }
 
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
@@ -132,12 +99,16 @@ impl<B: BlockStorage> Stream<B> {
         push_entries(self.contents.store_mut(), from, to, bytes, out)
     }
 
-    pub(super) fn info(&mut self, request: &InfoRequest) -> Value {
-        let consumer_count = self.contents.consumers().visible_count();
-        let mut info = stream_info(self.contents.store_mut(), self.env.config(), consumer_count, request);
-        if let Some(first_seq) = info.pointer_mut("/state/first_seq").filter(|_| self.contents.was_purged()) {
-            *first_seq = self.contents.store().totals().first_seq.into();
+    fn info(&mut self, request: &InfoRequest) -> StreamView {
+        StreamView { dead_letters: self.dead_letters.outbox().describe(None), ..self.info_without_letters(request) }
+    }
+
+    fn info_without_letters(&mut self, request: &InfoRequest) -> StreamView {
+        let mut view = stream_info(self.contents.store_mut(), request);
+        view.state.consumer_count = self.visible_consumers();
+        if self.contents.was_purged() {
+            view.state.first_seq = self.contents.store().totals().first_seq;
         }
-        self.dead_letters.outbox().extend_stream_info(info)
+        view
     }
 }

@@ -13,8 +13,8 @@ use super::Stream;
 use crate::api::{Address, ApiError, Effects};
 use crate::encoding::headers::PublishHeaders;
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::error_codes::ErrorCode;
 use crate::store::BlockStorage;
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Beyond this many uncommitted traced messages, the oldest gets no report.
 const PENDING_MAX: usize = 4096;

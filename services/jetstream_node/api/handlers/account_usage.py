@@ -3,19 +3,49 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeAlias
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 
-from services.jetstream_node.rpc.messages import Usage
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.storage.summaries import LedTotals
-from services.jetstream_node.streams.registry import Account, render_limits
+from services.jetstream_node.rpc.messages import LedTotals, Usage
+from services.jetstream_node.schema.config import API_LEVEL
+from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.totals import CHECKSUM_MASK
 from services.shared.config.options.accounts import AccountJetStream
+from services.shared.system.jetstream_status import ApiStats
+from services.shared.wire.json_text import encode_json, merge_objects
 
-_NO_LIMITS: Final = dict.fromkeys(render_limits(AccountJetStream()), 0) | {"max_bytes_required": False}
+
+class AccountLimitsInfo(Struct, frozen=True, kw_only=True):
+    max_memory: int = 0
+    max_storage: int = 0
+    max_streams: int = 0
+    max_consumers: int = 0
+    max_ack_pending: int = 0
+    memory_max_stream_bytes: int = 0
+    storage_max_stream_bytes: int = 0
+    max_bytes_required: bool = False
+
+
+class TierInfo(Struct, frozen=True, kw_only=True):
+    """The usage and the limits of an account, or of its streams with one replica count."""
+
+    memory: int
+    storage: int
+    reserved_memory: int
+    reserved_storage: int
+    streams: int
+    consumers: int
+    limits: AccountLimitsInfo
+
+
+class AccountDetails(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The fields of account info that follow those of its `TierInfo`."""
+
+    domain: str = ""
+    api: ApiStats
+    tiers: Raw | None = None
 
 
 class UsageSum(Struct):
@@ -60,27 +90,43 @@ def sum_streams(account: Account, by_group: Mapping[int, Usage]) -> AccountUsage
     return usage
 
 
-def build_totals(account: Account, usage: AccountUsage) -> JsonObject:
-    """Return the fields that describe the whole account."""
-    return _summarize(account, None, usage, None if account.is_tiered else account.limits)
+def prepare_account_info(account: Account, usage: AccountUsage, *, domain: str) -> Callable[[], bytes]:
+    """Return a function that encodes account info. Only the API counters differ between its results."""
+    totals = encode_json(_summarize(account, None, usage, None if account.is_tiered else account.limits))
+    tiers = None
+    if account.limits is not None and account.is_tiered:
+        counts = sorted({tier.replicas for tier in account.limits.tiers} | account.totals.tiers.keys())
+        by_name = {f"R{count}": _summarize(account, count, usage, account.limits_for(count)) for count in counts}
+        tiers = Raw(encode_json(by_name))
+
+    def encode() -> bytes:
+        api = ApiStats(level=API_LEVEL, total=account.requests, errors=account.errors)
+        return merge_objects(totals, encode_json(AccountDetails(domain=domain, api=api, tiers=tiers)))
+
+    return encode
 
 
-def build_tiers(account: Account, usage: AccountUsage) -> JsonObject:
-    """Return the `tiers` field. Empty if the account has no tiered limits."""
-    if account.limits is None or not account.is_tiered:
-        return {}
-    counts = sorted({tier.replicas for tier in account.limits.tiers} | account.totals.tiers.keys())
-    return {"tiers": {f"R{count}": _summarize(account, count, usage, account.limits_for(count)) for count in counts}}
-
-
-def _summarize(account: Account, tier: int | None, usage: AccountUsage, limits: AccountJetStream | None) -> JsonObject:
+def _summarize(account: Account, tier: int | None, usage: AccountUsage, limits: AccountJetStream | None) -> TierInfo:
     used = [total for replicas, total in usage.items() if tier in (None, replicas)]
-    return {
-        "memory": sum(total.memory for total in used),
-        "storage": sum(total.file for total in used),
-        "reserved_memory": account.totals.reserved("memory", tier, per_replica=account.is_tiered),
-        "reserved_storage": account.totals.reserved("file", tier, per_replica=account.is_tiered),
-        "streams": account.totals.count(tier),
-        "consumers": sum(total.consumers for total in used),
-        "limits": _NO_LIMITS if limits is None else render_limits(limits),
-    }
+    return TierInfo(
+        memory=sum(total.memory for total in used),
+        storage=sum(total.file for total in used),
+        reserved_memory=account.totals.reserved("memory", tier, per_replica=account.is_tiered),
+        reserved_storage=account.totals.reserved("file", tier, per_replica=account.is_tiered),
+        streams=account.totals.count(tier),
+        consumers=sum(total.consumers for total in used),
+        limits=AccountLimitsInfo() if limits is None else _describe_limits(limits),
+    )
+
+
+def _describe_limits(limits: AccountJetStream) -> AccountLimitsInfo:
+    return AccountLimitsInfo(
+        max_memory=limits.max_memory_bytes,
+        max_storage=limits.max_file_bytes,
+        max_streams=limits.max_streams,
+        max_consumers=limits.max_consumers,
+        max_ack_pending=limits.max_ack_pending,
+        memory_max_stream_bytes=limits.memory_max_stream_bytes,
+        storage_max_stream_bytes=limits.file_max_stream_bytes,
+        max_bytes_required=limits.max_bytes_required,
+    )

@@ -10,27 +10,26 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.request_info import parse_client
+from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.archive import read_entry
-from services.jetstream_node.backup.consumers import build_restore_commands
+from services.jetstream_node.backup.consumers import build_restore_steps
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.decoding import decode, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_too_long
+from services.shared.engine import queries
+from services.shared.engine.queries import StreamState
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
 
 
 class BackupHandlers:
@@ -52,7 +51,7 @@ class BackupHandlers:
         self._capacity = capacity
         self._settings = settings
 
-    async def snapshot(self, request: Request) -> JsonObject:
+    async def snapshot(self, request: Request) -> SnapshotStarted:
         """Start a backup. Its chunks are sent after the response."""
         if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
@@ -74,21 +73,20 @@ class BackupHandlers:
             window_bytes=window_bytes,
             consumers=not params.no_consumers,
         )
-        return {"config": render_config(stream.config), "state": state}
+        return SnapshotStarted(stream.encoded_config, state)
 
-    async def _query_readable_state(self, stream: Stream, scope: ReadScope) -> JsonObject:
+    async def _query_readable_state(self, stream: Stream, scope: ReadScope) -> StreamState:
         """Return the state, whose last sequence ends the backup. Raise ApiError unless the user may read all of it."""
         if scope.is_unrestricted:
-            return (await self._store.query(stream.group, queries.Info())).state
+            return (await self._store.query(stream.group, queries.InfoRequest())).state
         scope.check_lookup(">")
-        view = await self._store.query(stream.group, queries.Info(subjects_filter=">"))
-        subjects = view.state.pop("subjects", ())
-        if len(subjects) < view.total:
+        view = await self._store.query(stream.group, queries.InfoRequest(subjects_filter=">"))
+        if len(view.state.subjects) < view.total:
             scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
-        scope.check_stored(subjects)
-        return view.state
+        scope.check_stored(view.state.subjects)
+        return replace(view.state, subjects={})
 
-    async def restore(self, request: Request) -> JsonObject:
+    async def restore(self, request: Request) -> RestoreStarted:
         """Start a restore and return the subject to which the client uploads the backup."""
         if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
@@ -105,7 +103,7 @@ class BackupHandlers:
             )
 
         client = parse_client(request.headers, account=account.name)
-        return {"deliver_subject": self._backups.receive(account, config.name, on_received, client=client)}
+        return RestoreStarted(self._backups.receive(account, config.name, on_received, client=client))
 
     def _validate(self, account: Account, config: StreamConfig) -> StreamConfig:
         """Return the normalized configuration. Raise ApiError if the stream cannot be created at the moment."""
@@ -136,10 +134,10 @@ class BackupHandlers:
                     if account.streams.get(stream.name) is stream:
                         await self._assigner.delete(account, stream)
                 raise
-            response = await self._assigner.finish_create(account, stream, now=now, versions=True)
+            info = await self._assigner.finish_create(account, stream, now=now, versions=True)
         except ApiError as error:
-            response = {"error": error.to_json()}
-        return encode_json({"type": "io.nats.jetstream.api.v1.stream_create_response", **response})
+            return encode_typed("stream_create", Failure(error.info))
+        return encode_typed("stream_create", info)
 
     async def _load_backup(
         self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str
@@ -161,8 +159,8 @@ class BackupHandlers:
         consumers = await self._backups.load(store, spool, state)
         used = await self._fetch_usage(account)
         self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
-        for command in build_restore_commands(consumers, config, now=now):
-            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(command))
+        for step in build_restore_steps(consumers, config, now=now):
+            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
 
     async def _fetch_usage(self, account: Account) -> dict[int, int]:

@@ -1,15 +1,13 @@
-"""Bodies of API requests.
-
-Those that go to the stream worker unchanged are in `storage.commands` and `storage.queries`.
-"""
+"""Bodies of API requests."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.fields import Time, Uint64
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
+from services.shared.engine import commands, queries
+from services.shared.wire.go_json.fields import Time, Uint64
 
 
 class StreamConfigRequest(StreamConfig, frozen=True):
@@ -41,6 +39,64 @@ class StreamList(StreamNames, frozen=True):
     """`STREAM.LIST`."""
 
     go_type = "JSApiStreamListRequest"
+
+
+class StreamInfoOptions(Struct, frozen=True):
+    """`STREAM.INFO`."""
+
+    go_type = "JSApiStreamInfoRequest"
+
+    offset: int = 0
+    deleted_details: bool = False
+    subjects_filter: str = ""
+
+    def to_call(self) -> queries.InfoRequest:
+        return queries.InfoRequest(self.deleted_details, self.subjects_filter, max(self.offset, 0))
+
+
+class Purge(Struct, frozen=True):
+    """`STREAM.PURGE`."""
+
+    go_type = "JSApiStreamPurgeRequest"
+
+    seq: Uint64 = 0
+    filter: str = ""
+    keep: Uint64 = 0
+
+    def to_call(self) -> commands.Purge:
+        return commands.Purge(self.seq, self.filter, self.keep)
+
+
+class GetMessage(Struct, frozen=True):
+    """`STREAM.MSG.GET`. It has the fields of a direct get, but supports no batch."""
+
+    go_type = "JSApiMsgGetRequest"
+
+    seq: Uint64 = 0
+    last_by_subj: str = ""
+    next_by_subj: str = ""
+    batch: int = 0
+    max_bytes: int = 0
+    start_time: Time = ""
+    multi_last: list[str] = []
+    up_to_seq: Uint64 = 0
+    up_to_time: Time = ""
+    no_hdr: bool = False
+
+    def to_call(self) -> queries.Message:
+        return queries.Message(self.seq, self.last_by_subj, self.next_by_subj, self.start_time, self.no_hdr)
+
+
+class DeleteMessage(Struct, frozen=True):
+    """`STREAM.MSG.DELETE`."""
+
+    go_type = "JSApiMsgDeleteRequest"
+
+    seq: Uint64 = 0
+    no_erase: bool = False
+
+    def to_call(self) -> commands.DeleteMessage:
+        return commands.DeleteMessage(self.seq, self.no_erase)
 
 
 class Snapshot(Struct, frozen=True):

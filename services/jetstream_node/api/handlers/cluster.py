@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.api.handlers.responses import Initiated, Success
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.roster import peer_id
@@ -14,11 +15,11 @@ from services.jetstream_node.meta import entries
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.decoding import decode, decode_optional
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -41,22 +42,22 @@ class ClusterHandlers:
         self._nodes = nodes
         self._settings = settings
 
-    async def step_down(self, request: Request) -> JsonObject:
+    async def step_down(self, request: Request) -> Success:
         """Transfer leadership of a stream and its consumers to another node."""
         stream = request.stream()
         if len(stream.assignment.peers) > 1:
             self._transfer_leadership(request, stream.group, stream.assignment.peers)
-        return {"success": True}
+        return Success()
 
-    async def step_down_consumer(self, request: Request) -> JsonObject:
+    async def step_down_consumer(self, request: Request) -> Success:
         """Step down as leader of the stream, because consumers share their stream's Raft group."""
         request.consumer()
         return await self.step_down(request)
 
-    async def step_down_meta(self, request: Request) -> JsonObject:
+    async def step_down_meta(self, request: Request) -> Success:
         """Transfer leadership of the meta group to another node."""
         self._transfer_leadership(request, META, tuple(self._meta.machine.nodes))
-        return {"success": True}
+        return Success()
 
     def _transfer_leadership(self, request: Request, group: int, members: tuple[int, ...]) -> None:
         params = decode_optional(request.body, bodies.StepDown, strict=self._settings.options.strict)
@@ -65,7 +66,7 @@ class ClusterHandlers:
             group, choose_transferee(params.placement, online, leader=self._nodes.local.node_id)
         )
 
-    async def replace_peer(self, request: Request) -> JsonObject:
+    async def replace_peer(self, request: Request) -> Success:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
         if not request.body:
             raise ApiError(ErrorCode.BAD_REQUEST)
@@ -76,14 +77,14 @@ class ClusterHandlers:
             if node_id not in stream.assignment.peers:
                 raise ApiError(ErrorCode.PEER_NOT_MEMBER)
             await self._assigner.replace_peer(request.account, stream, node_id, now=request.now)
-        return {"success": True}
+        return Success()
 
     def _find_node_id(self, peer: str) -> int:
         """Return the ID of the node with this server name or peer ID, or 0 if there is none."""
         nodes = self._meta.machine.nodes.values()
         return next((node.node_id for node in nodes if peer in (node.name, peer_id(node.name))), 0)
 
-    async def cancel_move(self, request: Request) -> JsonObject:
+    async def cancel_move(self, request: Request) -> StreamInfo:
         """Restore the peers and configuration that a stream had before its current move."""
         async with self._assigner.lock:
             stream = request.stream()
@@ -93,7 +94,7 @@ class ClusterHandlers:
             await self._assigner.update(request.account, stream, origin.config, now=request.now, peers=origin.peers)
         return await self._assigner.fetch_info(stream, now=request.now, versions=True)
 
-    async def move_account_stream(self, request: Request) -> JsonObject:
+    async def move_account_stream(self, request: Request) -> StreamInfo:
         """Move any account's stream off a server, or off its first peer if the request names none."""
         params = decode_optional(request.body, bodies.MoveStream, strict=self._settings.options.strict)
         async with self._assigner.lock:
@@ -112,7 +113,7 @@ class ClusterHandlers:
             raise ApiError(ErrorCode.SERVER_NOT_MEMBER)
         return node_id
 
-    async def cancel_account_move(self, request: Request) -> JsonObject:
+    async def cancel_account_move(self, request: Request) -> StreamInfo:
         """Cancel the move of any account's stream."""
         return await self.cancel_move(self._in_named_account(request))
 
@@ -125,7 +126,7 @@ class ClusterHandlers:
             raise ApiError(ErrorCode.ACCOUNT_NOT_FOUND)
         return replace(request, account=account, args=request.args[1:])
 
-    async def replace_consumer_peer(self, request: Request) -> JsonObject:
+    async def replace_consumer_peer(self, request: Request) -> Success:
         """Reject a valid request for lack of a replacement: every peer of a stream holds its consumers."""
         if not request.body:
             raise ApiError(ErrorCode.BAD_REQUEST)
@@ -137,19 +138,19 @@ class ClusterHandlers:
             raise ApiError(ErrorCode.PEER_NOT_MEMBER)
         raise ApiError(ErrorCode.PEER_REMAP_FAILED)
 
-    async def remove_server(self, request: Request) -> JsonObject:
+    async def remove_server(self, request: Request) -> Success:
         """Remove a node from the meta group and reassign its streams where possible."""
         async with self._assigner.lock:
             node_id = self._parse_server(request)
             await self._meta.commit(entries.RemoveNode(node_id))
             await self._assigner.evacuate(node_id, removed=True, now=request.now)
-        return {"success": True}
+        return Success()
 
-    async def evacuate_server(self, request: Request) -> JsonObject:
+    async def evacuate_server(self, request: Request) -> Success:
         """Move a node's streams to other nodes, leaving it in the meta group."""
         async with self._assigner.lock:
             await self._assigner.evacuate(self._parse_server(request), removed=False, now=request.now)
-        return {"success": True}
+        return Success()
 
     def _parse_server(self, request: Request) -> int:
         if not request.body:
@@ -160,10 +161,10 @@ class ClusterHandlers:
             raise ApiError(ErrorCode.SERVER_NOT_MEMBER)
         return node_id
 
-    async def purge_account(self, request: Request) -> JsonObject:
+    async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
         async with self._assigner.lock:
             for account, stream in list(self._registry.by_group.values()):
                 if account.name == request.args[0]:
                     await self._assigner.delete(account, stream)
-        return {"initiated": True}
+        return Initiated()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.dead_letter_check import DeadLetterCheck
-from services.jetstream_node.api.handlers.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
+from services.jetstream_node.api.handlers.request import Request, WithHeaders
+from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.meta.state_machine import MetaStateMachine
@@ -17,12 +18,9 @@ from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.config import with_api_level
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.sourcing.identity import check_identity
-from services.jetstream_node.storage import commands, queries
-from services.jetstream_node.storage.queries import ConsumerView, RaftStatus
+from services.jetstream_node.schema.info import ConsumerInfo
+from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
@@ -30,6 +28,10 @@ from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.engine import commands, queries
+from services.shared.engine.commands import PauseResult
+from services.shared.engine.operations import GroupStatus
+from services.shared.engine.queries import ConsumerView
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME
@@ -61,7 +63,7 @@ class ConsumerHandlers:
         self._dead_letters = dead_letters
         self._settings = settings
 
-    async def create(self, request: Request) -> JsonObject:
+    async def create(self, request: Request) -> WithHeaders:
         """Create or update a consumer. The subject may carry its name and filter subject."""
         params = self._parse_create(request)
         config = params.config
@@ -79,7 +81,7 @@ class ConsumerHandlers:
             raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
         return await self._create(request, replace(params, config=config))
 
-    async def create_durable(self, request: Request) -> JsonObject:
+    async def create_durable(self, request: Request) -> WithHeaders:
         """Handle the legacy `CONSUMER.DURABLE.CREATE` request."""
         params = self._parse_create(request)
         config = params.config
@@ -102,7 +104,7 @@ class ConsumerHandlers:
             raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
         return params
 
-    async def _create(self, request: Request, params: bodies.CreateConsumer) -> JsonObject:
+    async def _create(self, request: Request, params: bodies.CreateConsumer) -> WithHeaders:
         config, action = params.config, params.action
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
@@ -141,16 +143,16 @@ class ConsumerHandlers:
         else:
             view = await self._lifecycle.create_consumer(account, stream, config, name=name, created=now)
             consumer = stream.consumers[name]
-        info = await self._build_info(stream, consumer, view, now=now, versions=True)
-        if existing is None and "replicas" in info.get("cluster", ()) and "leader" in info["cluster"]:
+        info = await self._info_builder.consumer_info(stream, consumer, view, now=now, versions=True)
+        if existing is None and (cluster := info.cluster) and cluster.replicas is not None and cluster.leader:
             self._lifecycle.advise(
-                account, advisories.leader_changed(account.name, stream.name, info["cluster"], consumer=name)
+                account, advisories.leader_changed(account.name, stream.name, cluster, consumer=name)
             )
-        if info.get("paused") and (existing is None or self._settings.standalone):
+        if info.paused and (existing is None or self._settings.standalone):
             self._lifecycle.advise(
                 account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
             )
-        return info
+        return _add_identity(info, stream, is_wanted=config.direct or config.sourcing)
 
     def _effective_limits(self, account: Account, stream: Stream) -> JetStreamLimits:
         """Return the stricter of the server's and the account's limits."""
@@ -166,67 +168,56 @@ class ConsumerHandlers:
         return view.push_bound
 
     async def _query(self, stream: Stream, name: str) -> ConsumerView:
-        return await self._store.query(stream.group, queries.ConsumerInfo(name))
+        return await self._store.query(stream.group, queries.Consumer(name))
 
-    async def _build_info(
-        self,
-        stream: Stream,
-        consumer: Consumer,
-        view: ConsumerView,
-        *,
-        now: str,
-        status: RaftStatus | None = None,
-        versions: bool = False,
-    ) -> JsonObject:
-        view = replace(view, **await self._info_builder.cluster_info(stream, consumer, status=status))
-        return build_consumer_info(stream, consumer, view, now=now, versions=versions)
-
-    async def names(self, request: Request) -> JsonObject:
+    async def names(self, request: Request) -> ConsumerPage:
         """Return a page of a stream's consumer names."""
         params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
         paging, names = paginate(
             self._lifecycle.consumer_index(request.stream()).visible_names(), params.offset, limit=NAMES_PAGE
         )
-        return paging | {"consumers": names}
+        return ConsumerPage(*astuple(paging), consumers=names)
 
-    async def list(self, request: Request) -> JsonObject:
+    async def list(self, request: Request) -> ConsumerPage:
         """Return a page of consumer info for a stream."""
         params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
         if not self._settings.standalone and request.args[0] not in request.account.streams:
             # A missing stream is not an error in clustered mode.
-            return paginate([], 0, limit=LIST_PAGE)[0] | {"consumers": []}
+            return ConsumerPage(limit=LIST_PAGE, consumers=[])
         stream = request.stream()
         # Keep a reference: the registry drops the consumers if leadership is lost during the awaits below.
         consumers = stream.consumers
         paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
-        result = await self._store.query(stream.group, queries.Consumers(names)) if names else queries.ConsumerViews([])
-        views = {view.name: view for view in result.consumers}
-        status = await self._store.raft_status(stream.group) if views and stream.config.num_replicas > 1 else None
+        result = await self._store.query(stream.group, queries.Consumers(names)) if names else []
+        views = {view.name: view for view in result}
+        status = (
+            await self._store.operate(GroupStatus(stream.group)) if views and stream.config.num_replicas > 1 else None
+        )
         now = request.now
         infos = [
-            await self._build_info(stream, consumers[name], views[name], now=now, status=status)
+            await self._info_builder.consumer_info(stream, consumers[name], views[name], now=now, status=status)
             for name in names
             if name in views and name in consumers
         ]
-        return paging | {"consumers": infos}
+        return ConsumerPage(*astuple(paging), consumers=infos)
 
-    async def info(self, request: Request) -> JsonObject:
+    async def info(self, request: Request) -> ConsumerInfo:
         """Return the configuration and state of a consumer."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
         stream, consumer = request.consumer()
         view = await self._query(stream, consumer.name)
-        return await self._build_info(stream, consumer, view, now=request.now, versions=True)
+        return await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
 
-    async def delete(self, request: Request) -> JsonObject:
+    async def delete(self, request: Request) -> Success:
         """Delete a consumer."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
         stream, consumer = request.consumer()
         await self._lifecycle.delete_consumer(request.account, stream, consumer)
-        return {"success": True}
+        return Success()
 
-    async def pause(self, request: Request) -> JsonObject:
+    async def pause(self, request: Request) -> PauseResult:
         """Pause delivery until a deadline, or resume it."""
         params = decode_optional(request.body, bodies.Pause, strict=self._settings.options.strict)
         stream, consumer = request.consumer()
@@ -241,9 +232,9 @@ class ConsumerHandlers:
             )
         config = replace(consumer.config, pause_until=until)
         consumer.config = with_api_level(config, validation.required_api_level(config))
-        return dict(to_json(response))
+        return response
 
-    async def unpin(self, request: Request) -> JsonObject:
+    async def unpin(self, request: Request) -> Empty:
         """Unpin the current client of a priority group."""
         if not request.body:
             raise invalid_json("unexpected end of JSON input")
@@ -255,14 +246,20 @@ class ConsumerHandlers:
         if group not in consumer.config.priority_groups:
             raise ApiError(ErrorCode.PRIORITY_GROUP_UNKNOWN)
         await self._store.execute(stream.group, commands.Unpin(consumer.name, group))
-        return {}
+        return Empty()
 
-    async def reset(self, request: Request) -> JsonObject:
+    async def reset(self, request: Request) -> WithHeaders:
         """Restart delivery after the ack floor, or at the requested sequence."""
         params = decode_optional(request.body, bodies.Reset, strict=False)
         stream, consumer = request.consumer()
         view = await self._store.execute(stream.group, commands.Reset(consumer.name, params.seq))
-        return await self._build_info(stream, consumer, view, now=request.now, versions=True)
+        info = await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
+        return _add_identity(info, stream, is_wanted=parse_identity(request.headers) is not None)
+
+
+def _add_identity(info: ConsumerInfo, stream: Stream, *, is_wanted: bool) -> WithHeaders:
+    """Tell a mirror or source, in a header, which stream of that name its consumer belongs to."""
+    return WithHeaders(info, build_identity_response_header(stream) if is_wanted else b"")
 
 
 def _check_workqueue(stream: Stream, index: ConsumerIndex, config: ConsumerConfig, *, name: str, is_new: bool) -> None:

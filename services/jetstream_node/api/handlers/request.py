@@ -1,25 +1,17 @@
-"""The parsed API request, and response builders shared by the handlers."""
+"""The parsed API request, and the three forms of a handler."""
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeAlias
 
 from msgspec import Struct
 
 from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.schema.config import render_config
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
-
-T = TypeVar("T")
-
-NAMES_PAGE: Final = 1024
-LIST_PAGE: Final = 256
 
 
 class Request(Struct, frozen=True, kw_only=True):
@@ -58,36 +50,30 @@ class Request(Struct, frozen=True, kw_only=True):
         return stream, consumer
 
 
-def paginate(items: list[T], offset: int, *, limit: int) -> tuple[JsonObject, list[T]]:
-    """Return the paging fields of the response and the items on the requested page."""
-    start = min(max(offset, 0), len(items))
-    return {"total": len(items), "offset": start, "limit": limit}, items[start : start + limit]
+class WithHeaders(Struct, frozen=True):
+    """The body of a response, and its header block."""
+
+    body: Struct
+    headers: bytes
 
 
-def build_consumer_info(
-    stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str, versions: bool = False
-) -> JsonObject:
-    """Build consumer info from the stream worker's `view`."""
-    info: JsonObject = {
-        "stream_name": stream.name,
-        "name": consumer.name,
-        "created": consumer.created,
-        "config": render_config(consumer.config, versions=versions),
-        "delivered": view.delivered,
-        "ack_floor": view.ack_floor,
-        "num_ack_pending": view.num_ack_pending,
-        "num_redelivered": view.num_redelivered,
-        "num_waiting": view.num_waiting,
-        "num_pending": view.num_pending,
-    }
-    optional = {
-        "cluster": view.cluster,
-        "push_bound": view.push_bound,
-        "paused": view.paused,
-        "pause_remaining": view.pause_remaining,
-        "dead_letters": view.dead_letters and to_json(view.dead_letters),
-        "ts": now,
-        "priority_groups": view.priority_groups,
-        "reset_seq": view.reset_seq,
-    }
-    return info | {name: value for name, value in optional.items() if value}
+Payload: TypeAlias = Struct | bytes
+"""The fields of a response except `type`. Bytes are an encoded object."""
+
+AsyncHandler: TypeAlias = Callable[[Request], Awaitable[Payload]]
+"""An `async def` function. Each request runs in its own task."""
+
+SyncHandler: TypeAlias = Callable[[Request], Payload]
+"""A plain function. It needs no task unless the request must wait for a leader."""
+
+
+class BatchHandler(Struct, frozen=True):
+    """Waits once for all requests that one account made to the endpoint at the same time.
+
+    `prepare` starts after the last of them has arrived, and returns the function that answers each.
+    """
+
+    prepare: Callable[[Sequence[Request]], Awaitable[SyncHandler]]
+
+
+Handler: TypeAlias = AsyncHandler | SyncHandler | BatchHandler

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+from msgspec.structs import replace
+
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
+from services.jetstream_node.api.handlers.responses import Rescued
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.meta_group import RESCUE_NS
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.advisories import Advisory, meta_rescue
-from services.shared.engine.operations import Rescue
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META, GroupStatus, Rescue
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -30,27 +32,27 @@ class RescueHandler:
         self._advise = advise
         self._log = log
 
-    async def rescue(self, request: Request) -> JsonObject:
+    async def rescue(self, request: Request) -> Rescued:
         """Lower the quorum for one recovery. The response names this server, even on error."""
         local = self._nodes.local
-        response: JsonObject = {"server": local.name, "server_id": local.server_id}
+        response = Rescued(server=local.name, server_id=local.server_id)
         try:
             if not request.body:
                 raise ApiError(ErrorCode.BAD_REQUEST)
             new_quorum = decode(request.body, bodies.MetaRescue, strict=True).quorum_needed
             quorum = await self._check(new_quorum)
         except ApiError as error:
-            return {"error": error.to_json(), **response}
+            return replace(response, error=error.info)
         self._store.operate_nowait(Rescue(META, new_quorum, RESCUE_NS))
         self._log.warn(f"JetStream meta group rescue: quorum lowered from {quorum} to {new_quorum} for one recovery")
-        response |= {"prev_quorum": quorum, "new_quorum": new_quorum}
-        self._advise(request.account.number, meta_rescue(response | {"cluster": local.cluster}))
+        response = replace(response, prev_quorum=quorum, new_quorum=new_quorum)
+        self._advise(request.account.number, meta_rescue(msgspec.to_builtins(response) | {"cluster": local.cluster}))
         return response
 
     async def _check(self, new_quorum: int) -> int:
         """Return the current quorum size. Raise ApiError if a rescue does not apply."""
         try:
-            view = await self._store.raft_status(META)
+            view = await self._store.operate(GroupStatus(META))
         except ApiError:
             raise _not_applied("log is empty") from None
         quorum = len(view.voters) // 2 + 1

@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
-from msgspec.structs import asdict
 
 from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.backup.consumers import ConsumerState, build_set_state_command
+from services.jetstream_node.api.handlers.responses import Empty
+from services.jetstream_node.backup.consumers import ConsumerState, build_position_step
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.archives import SequenceRange
+from services.shared.engine.commands import LoadResult, SequenceRange
 from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class RemovedRange(NamedTuple):
+    """Stream sequences from `first` to `last`, inclusive."""
+
+    first: int
+    last: int
 
 
 class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Applied in the order of its fields. `entries` are messages in archive encoding."""
 
     entries: bytes = b""
-    remove: list[SequenceRange] = []
+    remove: list[RemovedRange] = []
     consumers: dict[str, ConsumerState] = {}
 
 
@@ -53,19 +59,19 @@ class ImportHandler:
         self._store = store
         self._buffers: dict[str, dict[int, bytearray]] = {}
 
-    async def handle(self, request: Request) -> JsonObject:
+    async def handle(self, request: Request) -> LoadResult | Empty:
         """Buffer a fragment. After the last one, apply the batch and return the stream's totals."""
         stream = request.stream()
         if not is_staged(stream.config):
             raise ApiError(ErrorCode.BAD_REQUEST, "only a stream that was created for a migration accepts imports")
         encoded = self._reassemble(request, decode_import(request.body, Fragment))
         if encoded is None:
-            return {}
+            return Empty()
         batch = decode_import(encoded, ImportBatch)
-        loaded = await load_batch(self._store, stream, batch.entries, batch.remove)
+        loaded = await load_batch(self._store, stream, batch.entries, [SequenceRange(*each) for each in batch.remove])
         for name, state in batch.consumers.items():
-            await self._store.execute(stream.group, build_set_state_command(name, state))
-        return asdict(loaded)
+            await self._store.execute(stream.group, build_position_step(name, state).to_command())
+        return loaded
 
     def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:
         account, group = request.account.name, request.stream().group

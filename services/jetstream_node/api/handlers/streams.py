@@ -6,31 +6,40 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from msgspec import UNSET
+from msgspec.structs import astuple, replace
+
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.account_usage import build_tiers, build_totals
-from services.jetstream_node.api.handlers.forms import BatchHandler, SyncHandler
-from services.jetstream_node.api.handlers.request import LIST_PAGE, NAMES_PAGE, Request, paginate
+from services.jetstream_node.api.handlers.account_usage import prepare_account_info
+from services.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
+from services.jetstream_node.api.handlers.responses import (
+    LIST_PAGE,
+    NAMES_PAGE,
+    FoundMessage,
+    Purged,
+    StreamPage,
+    Success,
+    paginate,
+)
 from services.jetstream_node.api.handlers.usage_collector import UsageCollector
 from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamConsumerLimits
-from services.jetstream_node.storage import commands, queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.sources import list_sources
+from services.shared.engine.operations import ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_large_json
 
 _MUTUALLY_EXCLUSIVE: Final = (
     {"seq", "last_by_subj"},
@@ -76,17 +85,12 @@ class StreamHandlers:
     async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
         """Collect an account's JetStream usage and limits."""
         account = requests[0].account
-        usage = await self._usage.collect(account)
-        totals = build_totals(account, usage) | ({"domain": self._settings.domain} if self._settings.domain else {})
-        tiers = build_tiers(account, usage)
-        # Only the API counters differ between the responses.
-        head = b'%b,"api":{"level":%d' % (encode_large_json(totals)[:-1], API_LEVEL)
-        tail = b"," + encode_large_json(tiers)[1:] if tiers else b"}"
-        return lambda request: b'%b,"total":%d,"errors":%d}%b' % (head, account.requests, account.errors, tail)
+        encode = prepare_account_info(account, await self._usage.collect(account), domain=self._settings.domain)
+        return lambda request: encode()
 
     # Streams.
 
-    async def create(self, request: Request) -> JsonObject:
+    async def create(self, request: Request) -> StreamInfo:
         """Create a stream. Repeating the request with an identical configuration succeeds."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         validation.check_name(params, request.args[0])
@@ -105,7 +109,7 @@ class StreamHandlers:
             info = await self._assigner.finish_create(account, outcome.stream, now=request.now, versions=True)
         else:
             info = await self._assigner.fetch_info(outcome.stream, now=request.now, versions=True)
-        return info | ({"did_create": True} if self._settings.standalone or outcome.is_new else {})
+        return replace(info, did_create=self._settings.standalone or outcome.is_new)
 
     async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> _Creation | None:
         """Create a stream without waiting for other creations. Return None if the request needs the lock to itself."""
@@ -156,7 +160,7 @@ class StreamHandlers:
             params.to_config(), limits=self._settings.options.limits, pedantic=params.pedantic, account=account
         )
 
-    async def update(self, request: Request) -> JsonObject:
+    async def update(self, request: Request) -> StreamInfo:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         account = request.account
@@ -177,56 +181,54 @@ class StreamHandlers:
             await self._assigner.update(account, stream, config, now=request.now, peers=peers)
         return await self._assigner.fetch_info(stream, now=request.now, versions=True)
 
-    async def delete(self, request: Request) -> JsonObject:
+    async def delete(self, request: Request) -> Success:
         """Delete a stream."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
         # Creations wait until the stream has stopped accepting messages, because they may take over its subjects.
         async with self._account_locks[request.account.number].hold(Mode.DELETE), self._assigner.lock.hold(Mode.DELETE):
             await self._assigner.delete(request.account, request.stream())
-        return {"success": True}
+        return Success()
 
-    def names(self, request: Request) -> JsonObject:
+    def names(self, request: Request) -> StreamPage:
         """Return a page of stream names, optionally filtered by subject."""
         params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
         results = request.account.stream_names(params.subject)
         paging, names = paginate(results, params.offset, limit=NAMES_PAGE)
         is_null = not (names if self._settings.standalone else results)
-        return paging | {"streams": None if is_null else names}
+        return StreamPage(*astuple(paging), streams=None if is_null else names)
 
-    async def list(self, request: Request) -> JsonObject:
-        """Return a page of stream info, optionally filtered by subject.
-
-        `missing` lists streams whose leader did not respond.
-        """
+    async def list(self, request: Request) -> StreamPage:
+        """Return a page of stream info, optionally filtered by subject."""
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
         paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
         streams = [request.account.streams[name] for name in names]
-        results = await self._rpc.fetch_list_entries([stream.group for stream in streams], now=request.now)
+        results = await self._rpc.call_leaders(
+            [stream.group for stream in streams], messages.GetInfo(request.now, versions=False)
+        )
         missing = [stream.name for stream in streams if stream.group not in results]
         infos = [
             results.get(stream.group) or self._info_builder.offline_info(stream, now=request.now) for stream in streams
         ]
-        return paging | {"streams": infos} | ({"missing": missing} if missing else {})
+        return StreamPage(*astuple(paging), streams=infos, missing=missing or UNSET)
 
-    async def info(self, request: Request) -> JsonObject:
+    async def info(self, request: Request) -> StreamInfo:
         """Return stream info, with subject counts and deleted sequences if requested."""
         self._check_assigned(request)
-        params = decode_optional(request.body, queries.Info, strict=self._settings.options.strict)
+        params = decode_optional(request.body, bodies.StreamInfoOptions, strict=self._settings.options.strict)
         stream = request.stream()
         if params.subjects_filter:
             request.read_scope.check_lookup(params.subjects_filter)
-        view = await self._store.query(stream.group, params)
-        request.read_scope.check_stored(view.state.get("subjects", ()))
-        paging = {"total": view.total, "offset": view.offset, "limit": view.limit}
-        info = await self._info_builder.stream_info(stream, now=request.now, versions=True, view=view)
-        ts = info.pop("ts")
-        return (
-            paging
-            | info
-            | self._info_builder.standalone_cluster_info()
-            | self._info_builder.alternates(request.account, stream)
-            | {"ts": ts}
+        view, builder = await self._store.query(stream.group, params.to_call()), self._info_builder
+        request.read_scope.check_stored(view.state.subjects)
+        info = await builder.stream_info(stream, view.state, now=request.now, versions=True)
+        return replace(
+            info,
+            total=view.total,
+            offset=view.offset,
+            limit=view.limit,
+            cluster=info.cluster or builder.standalone_cluster,
+            alternates=builder.alternates(request.account, stream),
         )
 
     def _check_assigned(self, request: Request) -> None:
@@ -236,10 +238,10 @@ class StreamHandlers:
 
     # Messages.
 
-    async def purge(self, request: Request) -> JsonObject:
+    async def purge(self, request: Request) -> Purged:
         """Purge messages, optionally limited by sequence, subject filter or a number of messages to keep."""
         self._check_assigned(request)
-        params = decode_optional(request.body, commands.Purge, strict=self._settings.options.strict)
+        params = decode_optional(request.body, bodies.Purge, strict=self._settings.options.strict)
         if params.seq and params.keep:
             raise ApiError(ErrorCode.BAD_REQUEST)
         stream = request.stream()
@@ -247,13 +249,13 @@ class StreamHandlers:
             raise ApiError(ErrorCode.STREAM_SEALED)
         if stream.config.deny_purge:
             raise ApiError(ErrorCode.PURGE_DENIED)
-        response = await self._store.execute(stream.group, params)
-        return {"success": True, "purged": response.purged}
+        result = await self._store.execute(stream.group, params.to_call())
+        return Purged(success=True, purged=result.purged)
 
-    async def get_message(self, request: Request) -> JsonObject:
+    async def get_message(self, request: Request) -> FoundMessage:
         """Look up one message by sequence, subject or time."""
         self._check_assigned(request)
-        params = decode(request.body, queries.Message, strict=self._settings.options.strict)
+        params = decode(request.body, bodies.GetMessage, strict=self._settings.options.strict)
         selectors = {name for name in ("seq", "last_by_subj", "next_by_subj", "start_time") if getattr(params, name)}
         is_batch = params.batch > 0 or params.max_bytes > 0
         if not selectors or is_batch or any(pair <= selectors for pair in _MUTUALLY_EXCLUSIVE):
@@ -261,28 +263,28 @@ class StreamHandlers:
         stream, scope = request.stream(), request.read_scope
         scope.check_lookup(params.last_by_subj or params.next_by_subj)
         if len(stream.assignment.hosts) > 1:
-            await self._store.confirm_leadership(stream.group)  # a deposed leader would return an old message
-        view = await self._store.query(stream.group, params)
-        scope.check_stored([view["message"]["subject"]])
-        return {"message": view["message"]}
+            await self._store.operate(ConfirmLeadership(stream.group))  # a deposed leader would return an old message
+        message = await self._store.query(stream.group, params.to_call())
+        scope.check_stored([message.subject])
+        return FoundMessage(message)
 
-    async def delete_message(self, request: Request) -> JsonObject:
+    async def delete_message(self, request: Request) -> Success:
         """Delete one message."""
         self._check_assigned(request)
         if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
-        params = decode(request.body, commands.DeleteMessage, strict=self._settings.options.strict)
+        params = decode(request.body, bodies.DeleteMessage, strict=self._settings.options.strict)
         stream = request.stream()
         if stream.config.sealed:
             raise ApiError(ErrorCode.STREAM_SEALED)
         if stream.config.deny_delete:
             raise ApiError(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
         try:
-            await self._store.execute(stream.group, params)
+            await self._store.execute(stream.group, params.to_call())
         except ApiError as error:
             error.is_error = False
             raise
-        return {"success": True}
+        return Success()
 
 
 def _check_consumer_limits(consumers: dict[str, ConsumerConfig], config: StreamConfig) -> None:

@@ -10,7 +10,6 @@ from services.jetstream_node.api.handlers.account_usage import AccountUsage, sum
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.storage.summaries import read_led_totals
 from services.jetstream_node.streams.registry import Account
 
 
@@ -52,7 +51,7 @@ class UsageCollector:
         return rounds.usage
 
     async def _collect(self, account: Account) -> AccountUsage:
-        local = read_led_totals(self._store, account.number)
+        local = messages.LedTotals(self._store.led_totals(account.number))
         usage = sum_led_totals(account, [local])
         if usage is None:
             usage = sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])

@@ -11,14 +11,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
-from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams import advisories
@@ -26,8 +26,7 @@ from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
-from services.shared.engine.operations import epoch
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -111,7 +110,7 @@ class StreamAssigner:
         self._registry.record_pending(account, entry.config, sign)
         self._selector.pending.record(entry.config, entry.peers, sign)
 
-    async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> JsonObject:
+    async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> StreamInfo:
         """Wait until a new stream is available and return its info. Delete the stream if it cannot be opened."""
         try:
             info = await self.fetch_info(stream, now=now, versions=versions)
@@ -145,7 +144,7 @@ class StreamAssigner:
         await self._meta.commit(entries.DeleteStream(account.name, stream.name))
         await self._rpc.wait_removed(stream.group, hosts)
 
-    async def fetch_info(self, stream: Stream, *, now: str, versions: bool) -> JsonObject:
+    async def fetch_info(self, stream: Stream, *, now: str, versions: bool) -> StreamInfo:
         """Fetch stream info from the stream's leader."""
         return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions))
 

@@ -10,7 +10,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import domain_leader_elected
 from services.jetstream_node.transport.publisher import Publisher
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META, GroupStatus
 from services.shared.wire.times import rfc3339
 
 
@@ -38,8 +38,10 @@ class MetaLeaderTasks:
             async with self._assigner.lock:
                 await self._assigner.evacuate(node_id, removed=True, now=rfc3339(time.time_ns()))
         if self._context is not None and self._publisher.system is not None:
-            cluster = build_meta_info(self._context, await self._store.raft_status(META), nodes=self._machine.nodes)
-            if "leader" in cluster:
+            cluster = build_meta_info(
+                self._context, await self._store.operate(GroupStatus(META)), nodes=self._machine.nodes
+            )
+            if cluster.leader:
                 self._publisher.advise(self._publisher.system, domain_leader_elected(cluster))
 
     async def add_missing_replicas(self) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.forms import SyncHandler
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.serving.dispatcher import ApiEndpoint
+from services.jetstream_node.api.handlers.request import Request, SyncHandler
+from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.streams.registry import Account
 from services.shared.engine.events import Delivery
 
@@ -22,6 +21,10 @@ class ApiCall(Struct):
     prepared: SyncHandler | None = None
     lock_scope: str = ""
     """The consumer that a mutation has locked. Empty if it has locked the whole stream."""
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.event.headers) + len(self.event.payload)
 
     def to_request(self, now_ns: int) -> Request:
         """Return the request as a handler sees it at wall-clock time `now_ns`."""

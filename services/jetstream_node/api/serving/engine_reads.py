@@ -19,12 +19,9 @@ from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.engine.api_reads import ApiReads, Configure, Grant, InfoTemplate, NamedPeer, Revoke
-from services.shared.engine.streams import StreamWorker
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import ConfigureReads, GrantReads, InfoTemplate, NamedPeer, RevokeReads
 
-_STREAM_INFO: Final = "STREAM.INFO.*"
-_CONSUMER_INFO: Final = "CONSUMER.INFO.*.*"
-_MESSAGE_GET: Final = "STREAM.MSG.GET.*"
 _STREAM: Final = ""
 """In place of a consumer name: the stream's own info."""
 _EXPIRED_MAX: Final = 64
@@ -68,25 +65,25 @@ class EngineReads:
 
     def collect_counts(self) -> None:
         """Add the requests that the engine has answered to the accounts' statistics."""
-        for account, count in self._worker.take_api_counts():
+        for account, count in self._worker.take_api_counts().items():
             self._accounts[account].requests += count
 
     # Granting.
 
     def before_request(self, call: ApiCall) -> None:
         """Note a request that this node is about to execute as the serving leader of its stream."""
-        pattern = call.endpoint.pattern
-        if pattern not in (_STREAM_INFO, _CONSUMER_INFO, _MESSAGE_GET) or self._nodes.conflict:
+        read = call.endpoint.engine_read
+        if not read or self._nodes.conflict:
             return
         stream = call.account.streams.get(call.args[0])
-        if stream is None or (pattern == _STREAM_INFO and call.event.payload not in (b"", b"{}")):
+        if stream is None or (read == "stream_info" and call.event.payload not in (b"", b"{}")):
             return
         grants = self._by_group.get(stream.group)
         if grants is None:
             grants = self._by_group[stream.group] = _StreamGrants(call.account, stream)
             self._groups[_StreamKey(call.account.name, stream.name)] = stream.group
-        name = call.endpoint.lock_scope(call.args)
-        if not (grants.is_granted if pattern == _MESSAGE_GET else name in grants.described):
+        name = call.endpoint.consumer_in(call.args)
+        if not (grants.is_granted if read == "message" else name in grants.described):
             grants.pending.setdefault(name, call)
 
     def after_request(self, call: ApiCall, success: bytes | None) -> None:
@@ -95,14 +92,14 @@ class EngineReads:
         grants = None if stream is None else self._by_group.get(stream.group)
         if grants is None:
             return
-        name, pattern = call.endpoint.lock_scope(call.args), call.endpoint.pattern
-        if call.endpoint.is_mutation and pattern.startswith("CONSUMER."):
+        name = call.endpoint.consumer_in(call.args)
+        if call.endpoint.is_mutation and call.endpoint.names_consumer:
             # A request that locks the whole stream may have changed any consumer.
             for each in [call.lock_scope] if call.lock_scope else {*grants.described, *grants.pending} - {_STREAM}:
                 self._revoke_consumer(grants, each)
         elif grants.pending.get(name) is call:
             del grants.pending[name]
-            if success is not None and pattern == _MESSAGE_GET:
+            if success is not None and call.endpoint.engine_read == "message":
                 self._grant(grants, _STREAM, None)
             elif success is not None:
                 grants.described.add(name)
@@ -113,7 +110,7 @@ class EngineReads:
         followers = () if grants.is_granted else set(stream.assignment.hosts) - {self._leaders.local_id}
         names = {node: self._nodes.name_of(node) for node in followers}
         peers = [NamedPeer(node=node, name=name, peer=peer_id(name)) for node, name in names.items()]
-        grant = Grant(
+        grant = GrantReads(
             account=account.number,
             account_name=account.name,
             stream=stream.name,
@@ -123,7 +120,7 @@ class EngineReads:
             consumer=consumer,
             template=template,
         )
-        self._worker.operate(ApiReads(grant))
+        self._worker.operate(grant)
         grants.is_granted = True
         if len(grants.described) > 2 * len(stream.consumers) + _EXPIRED_MAX:
             for name in grants.described - stream.consumers.keys() - {_STREAM}:
@@ -135,8 +132,8 @@ class EngineReads:
         grants.pending.pop(name, None)
         if name in grants.described:
             grants.described.remove(name)
-            revoke = Revoke(account=grants.account.number, stream=grants.stream.name, consumer=name)
-            self._worker.operate(ApiReads(revoke))
+            revoke = RevokeReads(account=grants.account.number, stream=grants.stream.name, consumer=name)
+            self._worker.operate(revoke)
 
     def revoke(self, group: int) -> None:
         """Revoke the grants for a stream and its consumers."""
@@ -145,8 +142,8 @@ class EngineReads:
             return
         self._groups.pop(_StreamKey(grants.account.name, grants.stream.name), None)
         if grants.is_granted:
-            revoke = Revoke(account=grants.account.number, stream=grants.stream.name, consumer="")
-            self._worker.operate(ApiReads(revoke))
+            revoke = RevokeReads(account=grants.account.number, stream=grants.stream.name, consumer="")
+            self._worker.operate(revoke)
 
     def on_assignment_change(self, change: AssignmentChange) -> None:
         """Revoke the grants for a changed stream, and for the stream that lists it as a mirror."""
@@ -162,11 +159,11 @@ class EngineReads:
         self._by_group.clear()
         self._groups.clear()
         settings, options = self._settings, self._settings.options
-        configure = Configure(
+        configure = ConfigureReads(
             server=settings.name,
             domain=settings.domain,
             seed=random.getrandbits(63),
             info_limit=options.info_queue_limit or options.request_queue_limit,
             request_limit=options.request_queue_limit,
         )
-        self._worker.operate(ApiReads(configure))
+        self._worker.operate(configure)

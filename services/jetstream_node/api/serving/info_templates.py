@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from services.shared.engine.api_reads import InfoTemplate
+from services.shared.engine.operations import InfoTemplate
 
 _Fields: TypeAlias = dict[str, msgspec.Raw]
 

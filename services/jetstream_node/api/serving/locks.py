@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
 from types import TracebackType
 from typing import Final, TypeAlias
 
 import trio
 
+from services.jetstream_node.api.handlers import bodies
+from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.schema.decoding import decode
+from services.jetstream_node.schema.errors import ApiError
+
 WHOLE_STREAM: Final = ""
 """The lock scope that covers a stream and all its consumers."""
+
+_BODY_BYTES_MAX: Final = 4096
+"""A larger body is not decoded twice. Its request locks the whole stream."""
 
 StreamKey: TypeAlias = tuple[int, str]
 """Account ID and stream name."""
@@ -68,3 +77,26 @@ class StreamLock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._locks.release(*self._key, self._done)
+
+
+class LockScopes:
+    """Chooses the lock of a mutation, so that consumers are created concurrently even if the subject names none.
+
+    A consumer that the server will name gets a scope of its own, which is no valid consumer name.
+    """
+
+    __slots__ = ("_numbers",)
+
+    def __init__(self) -> None:
+        self._numbers = itertools.count()
+
+    def choose(self, call: ApiCall) -> str:
+        """Return the name of the consumer to lock, or `WHOLE_STREAM`."""
+        scope = call.endpoint.consumer_in(call.args)
+        if scope or not call.endpoint.body_names_consumer or len(call.event.payload) > _BODY_BYTES_MAX:
+            return scope
+        try:
+            name = decode(call.event.payload, bodies.CreateConsumer, strict=False).config.name
+        except ApiError:
+            return WHOLE_STREAM
+        return name or f".{next(self._numbers)}"

@@ -8,7 +8,8 @@ from msgspec import Struct
 
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.shared.engine.streams import META, StreamWorker
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import META
 
 LEASE_NS: Final = 60_000_000_000
 META_LEADER_LEASE_NS: Final = 250_000_000

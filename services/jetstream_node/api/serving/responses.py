@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import random
 import time
+from typing import Final
 
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.api.serving.dispatcher import Response
 from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.requester import OutboundMessage
-from services.shared.engine.api_reads import AUDIT_SUBJECT, AuditEncoder
+from services.shared.engine.messages import Message
+from services.shared.engine.native import AuditEncoder
+
+AUDIT_SUBJECT: Final = b"$JS.EVENT.ADVISORY.API"
 
 
 class ResponseSender:
@@ -18,17 +21,18 @@ class ResponseSender:
     def __init__(self, publisher: Publisher, *, server: str, domain: str) -> None:
         self._publisher = publisher
         self._audit = AuditEncoder(server, domain, random.getrandbits(63))
-        self._messages: list[OutboundMessage] = []
+        self._messages: list[Message] = []
 
     def add(self, call: ApiCall, response: Response, *, is_audited: bool) -> None:
         """Queue the response, if the request has a reply subject, and then the advisory."""
-        event, headers = call.event, response.headers
+        event = call.event
         if event.reply:
-            self._messages.append((event.account, event.reply, b"", len(headers), headers + response.body))
+            self._messages.append(Message(event.account, event.reply, response.body, headers=response.headers))
         if is_audited:
-            request = event.subject, event.headers, event.payload
-            advisory = self._audit.encode(call.account.name, request, response.body, time.time_ns())
-            self._messages.append((event.account, AUDIT_SUBJECT, b"", 0, advisory))
+            advisory = self._audit.encode(
+                call.account.name, event.subject, event.headers, event.payload, response.body, time.time_ns()
+            )
+            self._messages.append(Message(event.account, AUDIT_SUBJECT, advisory))
 
     def flush(self) -> None:
         """Publish the queued messages."""

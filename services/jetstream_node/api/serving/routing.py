@@ -8,14 +8,14 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.jetstream_node.api.serving.dispatcher import ApiEndpoint
+from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.cluster.leaders import LeaderTracker, Transferee
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
-from services.shared.engine.streams import META
+from services.shared.engine.operations import META, ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
 
 TIMEOUT_S: Final = 4.0
@@ -31,14 +31,6 @@ LEASE_NS: Final = 50_000_000
 
 Voters that have heard from the leader elect no other for much longer, unless the leader transfers its leadership.
 """
-_NOT_REPEATABLE: Final = ("STREAM.PURGE.*",)
-"""Requests that must not be repeated later, because they would affect messages stored in between."""
-_OFFLINE_ERRORS: Final = {
-    "CONSUMER.INFO.*.*": ErrorCode.CONSUMER_OFFLINE,
-    "CONSUMER.CREATE.>": ErrorCode.INSUFFICIENT_RESOURCES,
-    "CONSUMER.DURABLE.CREATE.*.*": ErrorCode.INSUFFICIENT_RESOURCES,
-}
-"""Error codes by endpoint for a stream whose hosts are all offline."""
 
 
 class Route(Enum):
@@ -94,7 +86,7 @@ class RequestRouter:
 
     def route(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Route:
         """Decide the cases in which `should_handle` would not wait for a leader."""
-        if endpoint.pattern == "META.RESCUE" or self._nodes.conflict or not self._caught_up.is_set():
+        if endpoint.is_for_every_node or self._nodes.conflict or not self._caught_up.is_set():
             return Route.UNDECIDED
         local_id = self._leaders.local_id
         stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
@@ -110,7 +102,7 @@ class RequestRouter:
 
     async def should_handle(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
         """Return whether this node should handle the request. Raise ApiError if no node can at the moment."""
-        if endpoint.pattern == "META.RESCUE":
+        if endpoint.is_for_every_node:
             return True
         if self._nodes.conflict:
             raise ApiError(ErrorCode.UNAVAILABLE, self._nodes.conflict)
@@ -134,7 +126,7 @@ class RequestRouter:
                 return False
             if group == META and not await self.confirm_meta_leadership():
                 continue
-            if was_leaderless and endpoint.pattern in _NOT_REPEATABLE:
+            if was_leaderless and endpoint.fails_after_election:
                 raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
             if stream is not None:
                 await self._reconciler.wait_serving(group, timeout_s=TIMEOUT_S)
@@ -146,7 +138,7 @@ class RequestRouter:
             return True
         lease = _Lease(self._leaders.term(META), time.monotonic_ns() + LEASE_NS)
         try:
-            await self._store.confirm_leadership(META)
+            await self._store.operate(ConfirmLeadership(META))
         except ApiError:
             await self._leaders.wait_stepped_down(META, timeout_s=TIMEOUT_S)
             if self._leaders.is_leader(META):
@@ -207,7 +199,7 @@ class RequestRouter:
         if leader == self._leaders.local_id and not any(map(self._nodes.is_stable, stream.assignment.hosts)):
             is_rejoining = any(map(self._nodes.is_online, stream.assignment.hosts))
             await trio.sleep(REJOIN_DELAY_S if is_rejoining else OFFLINE_DELAY_S)
-            raise ApiError(_OFFLINE_ERRORS.get(endpoint.pattern, ErrorCode.STREAM_OFFLINE))
+            raise ApiError(endpoint.offline_error)
         return False
 
     def _group(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> int:

@@ -9,14 +9,13 @@ from typing import Final, cast
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.forms import BatchHandler, SyncHandler
+from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler
 from services.jetstream_node.api.handlers.request_info import parse_requester_account
 from services.jetstream_node.api.serving.api_call import ApiCall
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, list_api_filters, prepare_batch
-from services.jetstream_node.api.serving.endpoint_table import SYSTEM_ENDPOINTS
+from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, prepare_batch
+from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
-from services.jetstream_node.api.serving.lock_scopes import LockScopes
-from services.jetstream_node.api.serving.locks import StreamLock, StreamLocks
+from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, StreamLocks
 from services.jetstream_node.api.serving.parking import RequestParking
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.serving.request_handoff import (
@@ -36,9 +35,9 @@ from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.tags import REQUEST_TAG
 from services.shared.engine.events import Delivery
-from services.shared.engine.streams import StreamWorker
+from services.shared.engine.messages import REQUEST_TAG, Subscription
+from services.shared.engine.native import StreamWorker
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -100,10 +99,18 @@ class ApiServer:
         before, self._subscribed = self._subscribed, set(accounts)
         subjects = [prefix + pattern for prefix in self._prefixes for pattern in list_api_filters()]
         worker.subscribe(
-            [(account_id, subject, "", REQUEST_TAG) for account_id in self._subscribed - before for subject in subjects]
+            [
+                Subscription(account_id, subject, REQUEST_TAG)
+                for account_id in self._subscribed - before
+                for subject in subjects
+            ]
         )
         worker.unsubscribe(
-            [(account_id, subject, REQUEST_TAG) for account_id in before - self._subscribed for subject in subjects]
+            [
+                Subscription(account_id, subject, REQUEST_TAG)
+                for account_id in before - self._subscribed
+                for subject in subjects
+            ]
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -166,10 +173,10 @@ class ApiServer:
             if route is Route.ELSEWHERE and transferee is None:
                 self._parking.park_like(call)
             return
-        if endpoint.pattern == "INFO":
+        if endpoint.is_account_info:
             self._reads.collect_counts()
         self._in_flight += 1
-        if self._queue(call).offer(call, size_bytes=len(call.event.data), limit=limit):
+        if self._queue(call).offer(call, size_bytes=call.size_bytes, limit=limit):
             return
         self._in_flight -= 1
         if self._router.may_respond(account, endpoint, args):
@@ -218,7 +225,7 @@ class ApiServer:
 
     def _needs_no_task(self, call: ApiCall) -> bool:
         account, endpoint = call.account, call.endpoint
-        if endpoint.is_async or endpoint.is_stream_scoped or endpoint.pattern in SYSTEM_ENDPOINTS:
+        if endpoint.is_async or endpoint.is_stream_scoped or endpoint.is_system:
             return False
         is_enabled = account.limits is not None and not account.is_system and endpoint.handler is not None
         return is_enabled and self._router.route(account, endpoint, call.args) is Route.META_LEADER
@@ -271,7 +278,7 @@ class ApiServer:
         return self._dispatcher.reject(call.account, call.endpoint, failure)
 
     def _finish(self, call: ApiCall, response: Response | None) -> None:
-        self._queue(call).finish(size_bytes=len(call.event.data))
+        self._queue(call).finish(size_bytes=call.size_bytes)
         self._in_flight -= 1
         if not self._in_flight:
             self._idle.set()
@@ -333,7 +340,7 @@ class ApiServer:
             self._receipts.on_deferred(key, time.monotonic_ns())
         if transferee is not None:
             self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
-        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=len(call.event.data))
+        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=call.size_bytes)
         if term:
             self._nursery.start_soon(self._resume, call, term)
 

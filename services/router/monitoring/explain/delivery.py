@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.engine.explain import Receiver, RoutingOutcome
+from services.shared.engine.views import PublishOutcome, Receiver
 
 DEPTH_MAX: Final = 8
 """Maximum number of service imports followed."""
@@ -23,10 +23,10 @@ class NameLookup(Struct, frozen=True, kw_only=True):
 
 
 def build_cases(
-    predictions: Sequence[RoutingOutcome],
+    predictions: Sequence[PublishOutcome],
     names: NameLookup,
     *,
-    predict: Callable[[int, str], Sequence[RoutingOutcome]],
+    predict: Callable[[int, str], Sequence[PublishOutcome]],
     depth: int = 0,
 ) -> list[dict[str, Any]]:
     """Return the possible outcomes, most likely first. `predict` evaluates a request forwarded to another account."""
@@ -36,8 +36,8 @@ def build_cases(
             cases.append({"percent": prediction.percent, "dropped": True, "receivers": [], "requests": []})
             continue
         requests = []
-        for account, subject in prediction.requests if depth < DEPTH_MAX else ():
-            text = subject.decode(errors="replace")
+        for request in prediction.requests if depth < DEPTH_MAX else ():
+            account, text = request.account, request.subject.decode(errors="replace")
             nested = build_cases(predict(account, text), names, predict=predict, depth=depth + 1)
             requests.append({"account": names.account(account), "subject": text, "cases": nested})
         cases.append(

@@ -8,11 +8,29 @@ from typing import Any
 from services.router.monitoring.explain import delivery as explain_delivery
 from services.router.monitoring.explain.permission import PermissionQuery, evaluate, find_user, summarize
 from services.router.monitoring.sources import MonitoringSources
-from services.shared.engine.explain import RoutingOutcome
+from services.shared.engine.views import PublishOutcome
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.system.requests import Endpoint, EndpointError, Request
+from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester
 
 GLOBAL_ACCOUNT = "$G"
+
+
+class PermissionOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "WhyPermissionOptions"
+
+    user: str = ""
+    subject: str = ""
+    op: str = ""
+    queue: str = ""
+
+
+class DeliveryOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "WhyDeliveryOptions"
+
+    account: str = ""
+    subject: str = ""
+    arrived: bool = False
 
 
 class ExplainEndpoints:
@@ -21,18 +39,16 @@ class ExplainEndpoints:
     def __init__(self, sources: MonitoringSources) -> None:
         self._sources = sources
 
-    def table(self) -> Mapping[str, Endpoint]:
+    def table(self) -> EndpointTable:
         """Return the endpoints by name."""
-        permission = {"user": "string", "subject": "string", "op": "string", "queue": "string"}
-        delivery = {"account": "string", "subject": "string", "arrived": "bool"}
         return {
-            "WHYPERMISSION": Endpoint(self._permission, kind="WhyPermissionOptions", field_types=permission),
-            "WHYDELIVERY": Endpoint(self._delivery, kind="WhyDeliveryOptions", field_types=delivery),
+            "WHYPERMISSION": Endpoint(self._permission, PermissionOptions),
+            "WHYDELIVERY": Endpoint(self._delivery, DeliveryOptions),
         }
 
-    def _permission(self, request: Request) -> dict[str, Any]:
+    def _permission(self, options: PermissionOptions, requester: Requester) -> dict[str, Any]:
         """Evaluate each subject that the account's mappings can produce, since permissions apply after mapping."""
-        name, subject, op = (request.options.get(key, "") for key in ("user", "subject", "op"))
+        name, subject, op = options.user, options.subject, options.op
         if op not in ("pub", "sub"):
             raise EndpointError(f'op must be "pub" or "sub", got "{op}"')
         is_subject = is_valid_literal_subject if op == "pub" else is_valid_subject
@@ -50,7 +66,7 @@ class ExplainEndpoints:
         permissions, is_system = None if user is None else user.permissions, account == directory.system_account
         decisions = []
         for candidate in subjects:
-            query = PermissionQuery(publish=op == "pub", subject=candidate, queue=request.options.get("queue", ""))
+            query = PermissionQuery(publish=op == "pub", subject=candidate, queue=options.queue)
             decisions.append((candidate, evaluate(permissions, query, is_system=is_system)))
         principal = f"User {name}" if name else "An anonymous client"
         summary = summarize(f"{principal} of account {account}", subject, decisions, publish=op == "pub")
@@ -67,9 +83,9 @@ class ExplainEndpoints:
             ],
         }
 
-    def _delivery(self, request: Request) -> dict[str, Any]:
-        subject, arrived = request.options.get("subject", ""), bool(request.options.get("arrived"))
-        account = request.options.get("account") or GLOBAL_ACCOUNT
+    def _delivery(self, options: DeliveryOptions, requester: Requester) -> dict[str, Any]:
+        subject, arrived = options.subject, options.arrived
+        account = options.account or GLOBAL_ACCOUNT
         if not is_valid_literal_subject(subject):
             raise EndpointError(f'subject "{subject}" is not a valid publish subject')
         if account not in self._sources.connect_handler.config.directory.accounts:
@@ -79,15 +95,13 @@ class ExplainEndpoints:
         cases = explain_delivery.build_cases(
             self._predict(account, subject, arrived=arrived),
             names,
-            predict=lambda number, text: engine.views.explain_routing(number, text, from_route=False),
+            predict=lambda number, text: engine.explain_routing(number, text, from_route=False),
         )
         text = explain_delivery.summarize(subject, account, cases)
         return {"account": account, "subject": subject, "sentence": text, "cases": cases}
 
-    def _predict(self, account: str, subject: str, *, arrived: bool = False) -> list[RoutingOutcome]:
-        return self._sources.engine.views.explain_routing(
-            self._sources.numbers.number(account), subject, from_route=arrived
-        )
+    def _predict(self, account: str, subject: str, *, arrived: bool = False) -> list[PublishOutcome]:
+        return self._sources.engine.explain_routing(self._sources.numbers.number(account), subject, from_route=arrived)
 
     def _connection_lookup(self) -> Callable[[int], Mapping[str, Any]]:
         """Return a function that describes a connection by ID. Client metadata is decoded on demand."""
@@ -99,7 +113,7 @@ class ExplainEndpoints:
         for leaf in sources.leafnodes():
             servers[leaf.cid] = {"server": leaf.remote_name, "hub": leaf.spoke}
         clusters = sources.clusters()
-        clients = {view.cid: view for view in sources.engine.views.connections()}
+        clients = {view.cid: view for view in sources.engine.connections()}
 
         def describe(cid: int) -> Mapping[str, Any]:
             if cid in clients:

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from services.router.auth.directory import AuthDirectory, ListenerKind, User
-from services.shared.engine.rules import compile_permissions, is_reserved_subject
+from services.shared.engine.native import is_reserved_subject
+from services.shared.engine.rules import compile_permissions
 from services.shared.identity.permissions import Permissions, SubjectPermission
 
 

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from services.router.monitoring.pages.subsz import sublist_stats
-from services.shared.config.options.accounts import AccountClaims, AccountOptions
+from services.router.monitoring.pages.subsz import SublistInfo, sublist_stats
+from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
 from services.shared.config.options.mappings import SubjectMapping
 from services.shared.engine.views import AccountView
+from services.shared.identity.jwt_validation import decode_unverified
 from services.shared.subjects.transform import local_filter
+from services.shared.system.request_options import RequestOptions
 from services.shared.wire.times import SECOND_NS, rfc3339
 
-OPTION_TYPES: Final = {"account": "string"}
-"""Request options and their Go types."""
+
+class AccountzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "AccountzEventOptions"
+
+    account: str = ""
 
 
 PENDING_RESPONSES_MAX: Final = 1024
@@ -37,18 +43,84 @@ class PendingResponse(Struct, frozen=True, kw_only=True):
     latency: ServiceLatency | None = None
 
 
+class LatencyInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    sampling: int | str
+    results: str
+
+
+class ExportInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    subject: str
+    type: str
+    response_type: str = ""
+    service_latency: LatencyInfo | None = None
+    token_req: bool = False
+    revoked_activations: dict[str, str] = {}
+    approved_accounts: list[str] = []
+
+
+class ImportInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An import, or a pending response. `invalid_reason` is an addition to nats-server's fields."""
+
+    subject: str
+    account: str
+    to: str = ""
+    local_subject: str
+    type: str | int
+    invalid: bool
+    share: bool
+    tracking: bool
+    latency: LatencyInfo | None = None
+    invalid_reason: str = ""
+
+
+class DestinationInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    subject: str
+    weight: int
+    cluster: str = ""
+
+
+class AccountInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    account_name: str
+    update_time: str
+    is_system: bool = False
+    expired: bool
+    complete: bool
+    jetstream_enabled: bool
+    leafnode_connections: int
+    client_connections: int
+    subscriptions: int
+    mappings: dict[str, list[DestinationInfo]] = {}
+    exports: list[ExportInfo] = []
+    imports: list[ImportInfo] = []
+    jwt: str = ""
+    issuer_key: str = ""
+    name_tag: str = ""
+    tags: list[str] = []
+    decoded_jwt: object = None
+    revoked_user: dict[str, str] = {}
+    sublist_stats: SublistInfo
+    responses: dict[str, ImportInfo] = {}
+
+
+class Accountz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    now: str
+    system_account: str = ""
+    account_detail: AccountInfo | None = None
+    accounts: list[str] = []
+
+
 def accountz(
-    *, server_id: str, now_ns: int, system_account: str, names: Sequence[str] = (), detail: dict[str, Any] | None = None
-) -> dict[str, Any]:
+    *, server_id: str, now_ns: int, system_account: str, names: Sequence[str] = (), detail: AccountInfo | None = None
+) -> Accountz:
     """Render either the list of account names or the details of one account."""
-    result: dict[str, Any] = {"server_id": server_id, "now": rfc3339(now_ns)}
-    if system_account:
-        result["system_account"] = system_account
-    if detail is not None:
-        result["account_detail"] = detail
-    elif names:
-        result["accounts"] = list(names)
-    return result
+    return Accountz(
+        server_id=server_id,
+        now=rfc3339(now_ns),
+        system_account=system_account,
+        account_detail=detail,
+        accounts=list(names),
+    )
 
 
 def account_detail(
@@ -62,71 +134,62 @@ def account_detail(
     requests: Sequence[PendingResponse],
     leafnodes: int = 0,
     jetstream_enabled: bool = False,
-) -> dict[str, Any]:
+) -> AccountInfo:
     """Render one account's details. `system_account` is empty if there is none.
 
     `tracked` holds the service imports with latency tracking, keyed by exporting account and local subject. `requests`
     are the responses this account has yet to send.
     """
-    name, mappings = options.name, options.mappings
-    result: dict[str, Any] = {"account_name": name, "update_time": rfc3339(updated_ns)}
-    if name == system_account:
-        result["is_system"] = True
-    claims = options.claims
-    result |= {
-        "expired": claims is not None and 0 < claims.expires_s < now_ns // SECOND_NS,
-        "complete": claims is None or not claims.inactive_imports,
-        "jetstream_enabled": jetstream_enabled,
-        "leafnode_connections": leafnodes,
-        "client_connections": view.connections,
-        "subscriptions": view.lookups.subscriptions,
-    }
-    if mappings:
-        result["mappings"] = {mapping.source: _destinations(mapping) for mapping in _by_source(mappings)}
-    exports = _exports(options)
+    name, claims, exports = options.name, options.claims, _exports(options)
     if name == system_account:
         exports += [
-            {"subject": subject, "type": "service", "response_type": response_type}
-            for subject, response_type in _SYSTEM_EXPORTS
+            ExportInfo(subject=subject, type="service", response_type=kind) for subject, kind in _SYSTEM_EXPORTS
         ]
-    if exports:
-        result["exports"] = exports
     imports = _imports(options, tracked, now_s=now_ns // SECOND_NS)
     if system_account:
         imports += _system_imports(name, system_account)
-    if imports:
-        result["imports"] = imports
-    result |= {"name_tag": name} if claims is None else jwt_fields(claims)
-    if claims is not None and claims.revocations:
-        result["revoked_user"] = _revoked(claims.revocations)
-    result["sublist_stats"] = sublist_stats(view.lookups)
-    if requests:
-        result["responses"] = {request.subject: _response(request) for request in sorted(requests, key=_by_subject)}
-    return result
+    info = AccountInfo(
+        account_name=name,
+        update_time=rfc3339(updated_ns),
+        is_system=name == system_account,
+        expired=claims is not None and 0 < claims.expires_s < now_ns // SECOND_NS,
+        complete=claims is None or not claims.inactive_imports,
+        jetstream_enabled=jetstream_enabled,
+        leafnode_connections=leafnodes,
+        client_connections=view.connections,
+        subscriptions=view.sublist.subscriptions,
+        mappings={mapping.source: _destinations(mapping) for mapping in _by_source(options.mappings)},
+        exports=exports,
+        imports=imports,
+        name_tag=name if claims is None else "",
+        revoked_user={} if claims is None else _revoked(claims.revocations),
+        sublist_stats=sublist_stats(view.sublist),
+        responses={each.subject: _response(each) for each in sorted(requests, key=lambda each: each.subject)},
+    )
+    if claims is None or not claims.jwt:
+        return info
+    return replace(
+        info,
+        jwt=claims.jwt,
+        issuer_key=claims.issuer,
+        name_tag=claims.name,
+        tags=list(claims.tags),
+        decoded_jwt=decode_unverified(claims.jwt),
+    )
 
 
-def jwt_fields(claims: AccountClaims) -> dict[str, Any]:
-    """Return the fields derived from the account JWT, if it has been loaded."""
-    if not claims.jwt:
-        return {}
-    from services.shared.identity.jwt_validation import decode_unverified  # Lazy import.
-
-    result: dict[str, Any] = {"jwt": claims.jwt, "issuer_key": claims.issuer}
-    if claims.name:
-        result["name_tag"] = claims.name
-    if claims.tags:
-        result["tags"] = list(claims.tags)
-    return result | {"decoded_jwt": decode_unverified(claims.jwt)}
-
-
-def _by_subject(request: PendingResponse) -> str:
-    return request.subject
-
-
-def _response(request: PendingResponse) -> dict[str, Any]:
-    result: dict[str, Any] = {"subject": request.reply, "account": request.account, "to": request.subject}
-    result |= {"local_subject": request.subject, "type": SERVICE_TYPE, "invalid": False, "share": request.shared}
-    return result | {"tracking": request.latency is not None} | _latency(request.latency)
+def _response(request: PendingResponse) -> ImportInfo:
+    return ImportInfo(
+        subject=request.reply,
+        account=request.account,
+        to=request.subject,
+        local_subject=request.subject,
+        type=SERVICE_TYPE,
+        invalid=False,
+        share=request.shared,
+        tracking=request.latency is not None,
+        latency=_latency(request.latency),
+    )
 
 
 _SYSTEM_EXPORTS: Final = (
@@ -143,47 +206,35 @@ _SYSTEM_IMPORTS: Final = (
 """Services that every account imports from the system account. The system account imports only the first."""
 
 
-def _exports(options: AccountOptions) -> list[dict[str, Any]]:
-    result: list[dict[str, Any]] = []
-    for service in options.service_exports:
-        entry: dict[str, Any] = {
-            "subject": service.subject,
-            "type": "service",
-            "response_type": service.response_type,
-        }
-        if service.latency is not None:
-            entry["service_latency"] = render_latency(service.latency)
-        result.append(entry | _private(service) | _approved(service.accounts))
-    for stream in options.stream_exports:
-        result.append({"subject": stream.subject, "type": "stream"} | _private(stream) | _approved(stream.accounts))
-    return result
+def _exports(options: AccountOptions) -> list[ExportInfo]:
+    services = [
+        replace(_export(each, "service"), response_type=each.response_type, service_latency=_latency(each.latency))
+        for each in options.service_exports
+    ]
+    return services + [_export(each, "stream") for each in options.stream_exports]
 
 
-def render_latency(latency: ServiceLatency) -> dict[str, Any]:
-    """Render an export's latency tracking settings."""
-    return {"sampling": latency.sampling or "headers", "results": latency.results}
+def _export(export: Export, kind: str) -> ExportInfo:
+    return ExportInfo(
+        subject=export.subject,
+        type=kind,
+        token_req=export.token_required,
+        revoked_activations=_revoked(export.revocations),
+        approved_accounts=list(export.accounts),
+    )
 
 
-def _latency(latency: ServiceLatency | None) -> dict[str, Any]:
-    return {} if latency is None else {"latency": render_latency(latency)}
-
-
-def _private(export: Export) -> dict[str, Any]:
-    result: dict[str, Any] = {"token_req": True} if export.token_required else {}
-    return result | ({"revoked_activations": _revoked(export.revocations)} if export.revocations else {})
+def _latency(latency: ServiceLatency | None) -> LatencyInfo | None:
+    return None if latency is None else LatencyInfo(sampling=latency.sampling or "headers", results=latency.results)
 
 
 def _revoked(revocations: Sequence[tuple[str, int]]) -> dict[str, str]:
     return {key: rfc3339(min(max(until_s, 0), _LAST_SECOND) * SECOND_NS) for key, until_s in revocations}
 
 
-def _approved(accounts: Sequence[str]) -> dict[str, Any]:
-    return {"approved_accounts": list(accounts)} if accounts else {}
-
-
 def _imports(
     options: AccountOptions, tracked: Mapping[tuple[str, str], ServiceLatency], *, now_s: int
-) -> list[dict[str, Any]]:
+) -> list[ImportInfo]:
     imports: tuple[Import, ...] = (*options.stream_imports, *options.service_imports)
     inactive = () if options.claims is None else options.claims.inactive_imports
     return [
@@ -192,27 +243,30 @@ def _imports(
     ] + [_configured_import(item.imported, {}, problem=item.reason) for item in inactive]
 
 
-def _configured_import(
-    item: Import, tracked: Mapping[tuple[str, str], ServiceLatency], *, problem: str
-) -> dict[str, Any]:
-    """Render an import. `invalid_reason` is an addition to nats-server's fields."""
+def _configured_import(item: Import, tracked: Mapping[tuple[str, str], ServiceLatency], *, problem: str) -> ImportInfo:
     local = local_filter(item.to)
     if isinstance(item, ServiceImport):
-        result = _import("service", item.subject, account=item.account, local=local, share=item.share)
-        result |= _latency(tracked.get((item.account, item.to)))
+        info = _import("service", item.subject, account=item.account, local=local, share=item.share)
+        info = replace(info, latency=_latency(tracked.get((item.account, item.to))))
     else:
-        result = _import("stream", item.subject, account=item.account, local=local)
-    return result | ({"invalid": True, "invalid_reason": problem} if problem else {})
+        info = _import("stream", item.subject, account=item.account, local=local)
+    return replace(info, invalid=bool(problem), invalid_reason=problem)
 
 
-def _import(kind: str, subject: str, *, account: str, local: str, share: bool = False) -> dict[str, Any]:
-    result = {"subject": subject, "account": account}
-    if kind == "service":
-        result["to"] = local
-    return result | {"local_subject": local, "type": kind, "invalid": False, "share": share, "tracking": False}
+def _import(kind: str, subject: str, *, account: str, local: str, share: bool = False) -> ImportInfo:
+    return ImportInfo(
+        subject=subject,
+        account=account,
+        to=local if kind == "service" else "",
+        local_subject=local,
+        type=kind,
+        invalid=False,
+        share=share,
+        tracking=False,
+    )
 
 
-def _system_imports(name: str, system_account: str) -> list[dict[str, Any]]:
+def _system_imports(name: str, system_account: str) -> list[ImportInfo]:
     return [
         _import(
             "service", subject.format(name), account=system_account, local=local, share=local == "$SYS.REQ.USER.INFO"
@@ -225,12 +279,15 @@ def _by_source(mappings: Sequence[SubjectMapping]) -> list[SubjectMapping]:
     return sorted(mappings, key=lambda mapping: mapping.source)
 
 
-def _destinations(mapping: SubjectMapping) -> list[dict[str, Any]]:
+def _destinations(mapping: SubjectMapping) -> list[DestinationInfo]:
     """Render destinations with cumulative weights, accumulated separately for each cluster."""
-    result: list[dict[str, Any]] = []
+    result: list[DestinationInfo] = []
     weights: dict[str, int] = {}
     for destination in sorted(mapping.destinations, key=lambda item: item.weight):
         weights[destination.cluster] = weights.get(destination.cluster, 0) + destination.weight
-        entry: dict[str, Any] = {"subject": destination.subject, "weight": weights[destination.cluster]}
-        result.append(entry | ({"cluster": destination.cluster} if destination.cluster else {}))
+        result.append(
+            DestinationInfo(
+                subject=destination.subject, weight=weights[destination.cluster], cluster=destination.cluster
+            )
+        )
     return result

@@ -2,48 +2,87 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.shared.engine.views import AccountView
+from services.shared.system.request_options import RequestOptions
+from services.shared.system.server_info import ServerBlock
 from services.shared.wire.times import rfc3339
 
-OPTION_TYPES: Final = {"accounts": "[]string", "include_unused": "bool"}
-"""Request options and their Go types."""
+
+class AccountStatzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "AccountStatzEventOptions"
+
+    accounts: tuple[str, ...] = ()
+    include_unused: bool = False
 
 
-def account_stat(view: AccountView, *, name: str, label: str = "", leafnodes: int = 0) -> dict[str, Any]:
-    """Render one account's statistics. `sent` is traffic to its clients; `label` is its display name."""
+class Volume(Struct, frozen=True):
+    msgs: int = 0
+    bytes: int = 0
+
+
+class AccountVolume(Volume, frozen=True):
+    gateways: Volume = Volume()
+    routes: Volume = Volume()
+    leafs: Volume = Volume()
+
+
+class AccountStat(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """`sent` is the traffic to the account's connections. The first four fields make it an advisory."""
+
+    type: str = ""
+    id: str = ""
+    timestamp: str = ""
+    server: ServerBlock | None = None
+    acc: str
+    name: str
+    conns: int
+    leafnodes: int
+    total_conns: int
+    num_subscriptions: int
+    sent: AccountVolume
+    received: AccountVolume
+    slow_consumers: int
+
+
+class AccountStatz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    now: str
+    account_statz: list[AccountStat]
+
+
+def account_stat(view: AccountView, *, name: str, label: str = "", leafnodes: int = 0) -> AccountStat:
+    """Render one account's statistics. `label` is its display name."""
     traffic = view.traffic
-    return {
-        "acc": name,
-        "name": label or name,
-        "conns": view.connections,
-        "leafnodes": leafnodes,
-        "total_conns": view.connections + leafnodes,
-        "num_subscriptions": view.lookups.subscriptions,
-        "sent": _data(traffic.out_msgs, traffic.out_bytes),
-        "received": _data(traffic.in_msgs, traffic.in_bytes),
-        "slow_consumers": view.slow_consumers,
-    }
+    return AccountStat(
+        acc=name,
+        name=label or name,
+        conns=view.connections,
+        leafnodes=leafnodes,
+        total_conns=view.connections + leafnodes,
+        num_subscriptions=view.sublist.subscriptions,
+        sent=AccountVolume(traffic.out_msgs, traffic.out_bytes),
+        received=AccountVolume(traffic.in_msgs, traffic.in_bytes),
+        slow_consumers=view.slow_consumers,
+    )
 
 
 def connections_event(
-    view: AccountView, *, name: str, label: str, leafnodes: int, event_id: str, now_ns: int, server: Mapping[str, Any]
-) -> dict[str, Any]:
+    view: AccountView, *, name: str, label: str, leafnodes: int, event_id: str, now_ns: int, server: ServerBlock
+) -> AccountStat:
     """Build the account connections advisory."""
-    return {
-        "type": "io.nats.server.advisory.v1.account_connections",
-        "id": event_id,
-        "timestamp": rfc3339(now_ns),
-        "server": server,
-        **account_stat(view, name=name, label=label, leafnodes=leafnodes),
-    }
-
-
-def _data(msgs: int, size: int) -> dict[str, Any]:
-    zero = {"msgs": 0, "bytes": 0}
-    return {"msgs": msgs, "bytes": size, "gateways": zero, "routes": zero, "leafs": zero}
+    stat = account_stat(view, name=name, label=label, leafnodes=leafnodes)
+    return replace(
+        stat,
+        type="io.nats.server.advisory.v1.account_connections",
+        id=event_id,
+        timestamp=rfc3339(now_ns),
+        server=server,
+    )
 
 
 def accstatz(
@@ -53,17 +92,17 @@ def accstatz(
     server_id: str,
     now_ns: int,
     unused: bool,
-) -> dict[str, Any]:
+) -> AccountStatz:
     """Render (name, view, leafnode count) entries.
 
     Accounts without connections are included only if `unused` is set.
     """
-    return {
-        "server_id": server_id,
-        "now": rfc3339(now_ns),
-        "account_statz": [
+    return AccountStatz(
+        server_id=server_id,
+        now=rfc3339(now_ns),
+        account_statz=[
             account_stat(view, name=name, label=label(name), leafnodes=leafnodes)
             for name, view, leafnodes in accounts
             if unused or view.connections or leafnodes
         ],
-    }
+    )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.identity.certificates import parse_certificate
@@ -17,6 +19,12 @@ from services.shared.process.role_plan import (
     NATS_LISTENER,
     WEBSOCKET_LISTENER,
 )
+
+
+class CertificateInfo(Struct, frozen=True):
+    subject: str = ""
+    spki_sha256: str = ""
+    cert_sha256: str = ""
 
 
 def certificate_expiries(options: Options) -> dict[str, int]:
@@ -50,18 +58,14 @@ def _read_expiry(tls: TlsOptions) -> int | None:
     return int(leaf.not_valid_after_utc.timestamp()) * 1_000_000_000
 
 
-def render_certificates(chain: Sequence[bytes]) -> list[dict[str, str]]:
+def render_certificates(chain: Sequence[bytes]) -> list[CertificateInfo]:
     """Render `tls_peer_certs`. A certificate that cannot be parsed gets empty fields."""
     return [_render(der) for der in chain]
 
 
-def _render(der: bytes) -> dict[str, str]:
+def _render(der: bytes) -> CertificateInfo:
     try:
         certificate = parse_certificate(der)
     except CertificateError:
-        return {"subject": "", "spki_sha256": "", "cert_sha256": ""}
-    return {
-        "subject": certificate.subject,
-        "spki_sha256": certificate.spki_sha256,
-        "cert_sha256": certificate.cert_sha256,
-    }
+        return CertificateInfo()
+    return CertificateInfo(certificate.subject, certificate.spki_sha256, certificate.cert_sha256)

@@ -7,36 +7,43 @@ returned.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Annotated, Final
 
 from msgspec import Struct
+from msgspec.structs import asdict, replace
 
 from services.router.auth.directory import ConnectionType
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
-from services.router.monitoring.pages.subscriptions import render_subscriptions
+from services.router.monitoring.pages.certificates import CertificateInfo
+from services.router.monitoring.pages.subscriptions import SubscriptionDetail, SubscriptionLists, render_subscriptions
+from services.router.monitoring.pages.subsz import SubszOptions
 from services.shared.engine.views import ConnectionView
+from services.shared.system.request_options import RequestOptions
 from services.shared.system.requests import EndpointError
+from services.shared.wire.go_json.fields import GoType, Uint64
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 LIMIT_DEFAULT: Final = 1024
 OPEN, CLOSED, ALL = 0, 1, 2
 
-OPTION_TYPES: Final = {
-    "sort": "string:server.SortOpt",
-    "auth": "bool",
-    "subscriptions": "bool",
-    "subscriptions_detail": "bool",
-    "offset": "int",
-    "limit": "int",
-    "cid": "uint64",
-    "mqtt_client": "string",
-    "state": "int:server.ConnState",
-    "user": "string",
-    "acc": "string",
-    "filter_subject": "string",
-}
-"""Request options and their Go types."""
+
+class ConnzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "ConnzEventOptions"
+
+    sort: Annotated[str, GoType("server.SortOpt")] = ""
+    auth: bool = False
+    subscriptions: bool = False
+    subscriptions_detail: bool = False
+    offset: int = 0
+    limit: int = 0
+    cid: Uint64 = 0
+    mqtt_client: str = ""
+    state: Annotated[int, GoType("server.ConnState")] = OPEN
+    user: str = ""
+    acc: str = ""
+    filter_subject: str = ""
+
 
 _TYPES: Final = {
     ConnectionType.STANDARD: "nats",
@@ -93,7 +100,7 @@ class Page(Struct, frozen=True, kw_only=True):
     limit: int
 
 
-_SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], Any], bool]]] = {
+_SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], int | str], bool]]] = {
     "": (lambda row, clock: row.view.cid, False),
     "cid": (lambda row, clock: row.view.cid, False),
     "start": (lambda row, clock: start_ns(row, clock), False),
@@ -113,10 +120,10 @@ _SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], Any], bool]]] = {
 """Maps each sort option to (key function, descending)."""
 
 
-def validate_options(options: Mapping[str, Any]) -> None:
+def validate_options(options: ConnzOptions) -> None:
     """Raise EndpointError for invalid or conflicting options."""
-    sort, state = options.get("sort", ""), options.get("state", OPEN)
-    if options.get("filter_subject") and not options.get("acc"):
+    sort, state = options.sort, options.state
+    if options.filter_subject and not options.acc:
         raise EndpointError("filter by subject only valid with account filtering")
     if sort not in _SORTS:
         raise EndpointError(f"invalid sorting option: {sort}")
@@ -124,24 +131,23 @@ def validate_options(options: Mapping[str, Any]) -> None:
         raise EndpointError(f"sort by {sort} only valid on closed connections")
 
 
-def page_bounds(options: Mapping[str, Any]) -> tuple[int, int]:
+def page_bounds(options: ConnzOptions | SubszOptions) -> tuple[int, int]:
     """Return the offset and limit, using defaults for out-of-range values."""
-    limit = options.get("limit", 0)
-    return max(options.get("offset", 0), 0), limit if limit > 0 else LIMIT_DEFAULT
+    limit = options.limit
+    return max(options.offset, 0), limit if limit > 0 else LIMIT_DEFAULT
 
 
-def can_page_by_cid(options: Mapping[str, Any]) -> bool:
+def can_page_by_cid(options: ConnzOptions) -> bool:
     """Return whether the page can be determined from the IDs of open connections alone."""
-    filters = ("filter_subject", "cid", "user", "mqtt_client")
     return (
-        options.get("sort", "") in ("", "cid")
-        and options.get("state", OPEN) == OPEN
-        and not any(options.get(name) for name in filters)
+        options.sort in ("", "cid")
+        and options.state == OPEN
+        and not (options.filter_subject or options.cid or options.user or options.mqtt_client)
     )
 
 
 def select(
-    options: Mapping[str, Any],
+    options: ConnzOptions,
     rows: Iterable[Row],
     *,
     clock: Clock,
@@ -155,155 +161,170 @@ def select(
     offset, limit = page_bounds(options)
     selected = [row for row in rows if account is None or row.view.account == account]
     total = len(selected)
-    if options.get("filter_subject"):
+    if options.filter_subject:
         matching = matching_subscribers(selected)
         selected = [row for row in selected if row.view.cid in matching]
-    if cid := options.get("cid", 0):
+    if cid := options.cid:
         selected, limit = [row for row in selected if row.view.cid == cid], 1
-    if user := options.get("user", ""):
+    if user := options.user:
         selected = [row for row in selected if row.metadata.user == user]
-    if mqtt_client := options.get("mqtt_client", ""):
+    if mqtt_client := options.mqtt_client:
         selected = [row for row in selected if row.metadata.mqtt_client == mqtt_client]
-    key, descending = _SORTS[options.get("sort", "")]
+    key, descending = _SORTS[options.sort]
     selected.sort(key=lambda row: row.view.cid)
     selected.sort(key=lambda row: key(row, clock), reverse=descending)
     return Page(rows=selected[offset : offset + limit], total=total, offset=offset, limit=limit)
 
 
-def unknown_account(options: Mapping[str, Any], *, now_ns: int) -> dict[str, Any]:
+class ProxyInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    key: str
+
+
+class ConnectionInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    cid: int
+    kind: str
+    type: str = ""
+    ip: str
+    port: int
+    start: str
+    last_activity: str
+    stop: str = ""
+    reason: str = ""
+    rtt: str = ""
+    uptime: str
+    idle: str
+    pending_bytes: int
+    in_msgs: int
+    out_msgs: int
+    in_bytes: int
+    out_bytes: int
+    stalls: int = 0
+    subscriptions: int
+    name: str = ""
+    lang: str = ""
+    version: str = ""
+    tls_version: str = ""
+    tls_cipher_suite: str = ""
+    tls_peer_certs: list[CertificateInfo] = []
+    tls_first: bool = False
+    authorized_user: str = ""
+    account: str = ""
+    jwt: str = ""
+    issuer_key: str = ""
+    subscriptions_list: list[str] = []
+    subscriptions_list_detail: list[SubscriptionDetail] = []
+    name_tag: str = ""
+    tags: tuple[str, ...] = ()
+    mqtt_client: str = ""
+    proxy: ProxyInfo | None = None
+
+
+class Connz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    now: str
+    num_connections: int
+    total: int
+    offset: int
+    limit: int
+    connections: list[ConnectionInfo] | None
+
+
+def unknown_account(options: ConnzOptions, *, now_ns: int) -> Connz:
     """Return the response for an unknown account, which is empty rather than an error."""
     offset, limit = page_bounds(options)
-    return {
-        "server_id": "",
-        "now": rfc3339(now_ns),
-        "num_connections": 0,
-        "total": 0,
-        "offset": offset,
-        "limit": limit,
-        "connections": None,
-    }
+    return Connz(
+        server_id="", now=rfc3339(now_ns), num_connections=0, total=0, offset=offset, limit=limit, connections=None
+    )
 
 
 def connz(
     page: Page,
-    options: Mapping[str, Any],
+    options: ConnzOptions,
     *,
     server_id: str,
     clock: Clock,
-    subscriptions: Mapping[int, Sequence[Any]],
-    certificates: Mapping[int, Sequence[Mapping[str, str]]],
-) -> dict[str, Any]:
+    subscriptions: Mapping[int, SubscriptionLists],
+    certificates: Mapping[int, list[CertificateInfo]],
+) -> Connz:
     """Render a page. `subscriptions` and `certificates` hold rendered values for open connections, by connection ID."""
-    return {
-        "server_id": server_id,
-        "now": rfc3339(clock.wall_ns),
-        "num_connections": len(page.rows),
-        "total": page.total,
-        "offset": page.offset,
-        "limit": page.limit,
-        "connections": [
-            _connection(
-                row,
-                options,
-                clock=clock,
-                subscriptions=_subscriptions_of(row, subscriptions, options),
-                certificates=certificates.get(row.view.cid, ()),
-            )
-            for row in page.rows
-        ],
-    }
+    connections = [
+        _connection(
+            row,
+            options,
+            clock=clock,
+            subscriptions=_subscriptions_of(row, subscriptions, options),
+            certificates=certificates.get(row.view.cid, []),
+        )
+        for row in page.rows
+    ]
+    return Connz(
+        server_id=server_id,
+        now=rfc3339(clock.wall_ns),
+        num_connections=len(page.rows),
+        total=page.total,
+        offset=page.offset,
+        limit=page.limit,
+        connections=connections,
+    )
 
 
-def _subscriptions_of(row: Row, by_cid: Mapping[int, Sequence[Any]], options: Mapping[str, Any]) -> Sequence[Any]:
-    if row.closed is None:
-        return by_cid.get(row.view.cid, ())
-    detailed = bool(options.get("subscriptions_detail"))
-    if detailed or options.get("subscriptions"):
-        return render_subscriptions(row.closed.subscription_views, detailed=detailed)
-    return ()
+def _subscriptions_of(row: Row, by_cid: Mapping[int, SubscriptionLists], options: ConnzOptions) -> SubscriptionLists:
+    if row.closed is not None and (options.subscriptions_detail or options.subscriptions):
+        return render_subscriptions(row.closed.subscription_views, detailed=options.subscriptions_detail)
+    return by_cid.get(row.view.cid) or SubscriptionLists()
 
 
 def _connection(
     row: Row,
-    options: Mapping[str, Any],
+    options: ConnzOptions,
     *,
     clock: Clock,
-    subscriptions: Sequence[Any],
-    certificates: Sequence[Mapping[str, str]],
-) -> dict[str, Any]:
+    subscriptions: SubscriptionLists,
+    certificates: list[CertificateInfo],
+) -> ConnectionInfo:
     view, metadata, closed = row.view, row.metadata, row.closed
     started, last, end = start_ns(row, clock), last_ns(row, clock), end_ns(row, clock)
-    result: dict[str, Any] = {
-        "cid": view.cid,
-        **_kind(metadata.connection_type),
-        "ip": metadata.ip,
-        "port": metadata.port,
-        "start": rfc3339(started),
-        "last_activity": rfc3339(last),
-    }
-    if closed is not None:
-        result["stop"] = rfc3339(end)
-        result["reason"] = closed.reason_text
-    if view.rtt_ns or metadata.connection_type in _TYPES:
-        result["rtt"] = format_go_duration(view.rtt_ns)
-    result["uptime"] = format_uptime(end - started)
-    result["idle"] = format_uptime(end - last)
-    result["pending_bytes"] = view.pending_bytes
-    result["in_msgs"] = view.traffic.in_msgs
-    result["out_msgs"] = view.traffic.out_msgs
-    result["in_bytes"] = view.traffic.in_bytes
-    result["out_bytes"] = view.traffic.out_bytes
-    if view.stalls:
-        result["stalls"] = view.stalls
-    result["subscriptions"] = view.subscriptions
-    optional = (
-        ("name", metadata.name),
-        ("lang", metadata.lang),
-        ("version", metadata.version),
-        ("tls_version", metadata.tls_version),
-        ("tls_cipher_suite", metadata.tls_cipher),
+    client_type = _TYPES.get(metadata.connection_type, "")
+    info = ConnectionInfo(
+        cid=view.cid,
+        kind="Client" if client_type else "Leafnode",
+        type=client_type,
+        ip=metadata.ip,
+        port=metadata.port,
+        start=rfc3339(started),
+        last_activity=rfc3339(last),
+        stop=rfc3339(end) if closed else "",
+        reason=closed.reason_text if closed else "",
+        rtt=format_go_duration(view.rtt_ns) if view.rtt_ns or client_type else "",
+        uptime=format_uptime(end - started),
+        idle=format_uptime(end - last),
+        pending_bytes=view.pending_bytes,
+        **asdict(view.traffic),
+        stalls=view.stalls,
+        subscriptions=view.subscriptions,
+        name=metadata.name,
+        lang=metadata.lang,
+        version=metadata.version,
+        tls_version=metadata.tls_version,
+        tls_cipher_suite=metadata.tls_cipher,
+        tls_peer_certs=certificates,
+        tls_first=metadata.tls_first,
+        subscriptions_list=subscriptions.subjects,
+        subscriptions_list_detail=subscriptions.details,
+        mqtt_client=metadata.mqtt_client,
+        proxy=ProxyInfo(key=metadata.proxy_key) if metadata.proxy_key else None,
     )
-    for key, value in optional:
-        if value:
-            result[key] = value
-    if certificates:
-        result["tls_peer_certs"] = list(certificates)
-    if metadata.tls_first:
-        result["tls_first"] = True
-    if options.get("auth"):
-        result |= _authorization(metadata)
-    if subscriptions:
-        result["subscriptions_list_detail" if options.get("subscriptions_detail") else "subscriptions_list"] = (
-            subscriptions
-        )
-    if options.get("auth") and metadata.account:
-        result["name_tag"] = metadata.account_name or metadata.account
-        if metadata.tags:
-            result["tags"] = list(metadata.tags)
-    if metadata.mqtt_client:
-        result["mqtt_client"] = metadata.mqtt_client
-    if metadata.proxy_key:
-        result["proxy"] = {"key": metadata.proxy_key}
-    return result
-
-
-def _kind(connection_type: ConnectionType) -> dict[str, str]:
-    if connection_type in _TYPES:
-        return {"kind": "Client", "type": _TYPES[connection_type]}
-    return {"kind": "Leafnode"}
-
-
-def _authorization(metadata: ConnectionMetadata) -> dict[str, Any]:
-    result: dict[str, Any] = {}
-    if metadata.user:
-        result["authorized_user"] = metadata.user
-    if metadata.account not in ("", _GLOBAL_ACCOUNT):
-        result["account"] = metadata.account
-    if metadata.public_jwt:
-        result["jwt"] = metadata.public_jwt
-    if metadata.issuer:
-        result["issuer_key"] = metadata.issuer
-    return result
+    if not options.auth:
+        return info
+    return replace(
+        info,
+        authorized_user=metadata.user,
+        account="" if metadata.account == _GLOBAL_ACCOUNT else metadata.account,
+        jwt=metadata.public_jwt,
+        issuer_key=metadata.issuer,
+        name_tag=metadata.account and (metadata.account_name or metadata.account),
+        tags=metadata.tags if metadata.account else (),
+    )
 
 
 def start_ns(row: Row, clock: Clock) -> int:

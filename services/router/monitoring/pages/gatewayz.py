@@ -3,20 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
+from msgspec.structs import asdict, replace
 
-from services.router.monitoring.pages.connz import Clock
-from services.router.monitoring.pages.subscriptions import sort_by_sid, subscription_detail
+from services.router.monitoring.pages.accstatz import Volume
+from services.router.monitoring.pages.connz import Clock, ConnectionInfo
+from services.router.monitoring.pages.subscriptions import (
+    SubscriptionDetail,
+    render_subscriptions,
+)
 from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
-from services.shared.engine.views import ConnectionView, GatewayAccountView, SubscriptionView
+from services.shared.engine.views import ConnectionView, GatewayAccountView, InterestMode, SubscriptionView
+from services.shared.system.request_options import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 INTEREST_ONLY_THRESHOLD: Final = 1000
 """Number of no-interest subjects after which an account switches to interest-only mode."""
 
-_INTEREST_ONLY: Final = "Interest-Only"
+_MODE_NAMES: Final[Mapping[InterestMode, str]] = {
+    "optimistic": "Optimistic",
+    "transitioning": "Transitioning",
+    "interest_only": "Interest-Only",
+}
 
 
 class GatewayViews(Protocol):
@@ -39,112 +49,151 @@ class AccountNames(Struct, frozen=True, kw_only=True):
     by_number: Callable[[int], str]
 
 
-def gatewayz(
-    options: Mapping[str, Any], clusters: RemoteClusters, engine: GatewayViews, *, names: AccountNames, clock: Clock
-) -> dict[str, Any]:
-    """Render gateway connections by cluster, with their accounts if requested."""
+class GatewayzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "GatewayzEventOptions"
+
+    name: str = ""
+    accounts: bool = False
+    account_name: str = ""
+    subscriptions: bool = False
+    subscriptions_detail: bool = False
+
+
+class GatewayAccount(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    name: str
+    interest_mode: str
+    interest_only_threshold: int
+    no_interest_count: int = 0
+    num_subs: int = 0
+    num_queue_subs: int = 0
+    subscriptions_list: list[str] = []
+    subscriptions_list_detail: list[SubscriptionDetail] = []
+
+
+class GatewayInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    configured: bool
+    connection: ConnectionInfo
+    accounts: list[GatewayAccount] = []
+
+
+class Gatewayz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """As in nats-server, `outbound_gateways` is None if the requested gateway is not connected."""
+
+    server_id: str
+    now: str
+    name: str = ""
+    host: str = ""
+    port: int = 0
+    outbound_gateways: dict[str, GatewayInfo] | None
+    inbound_gateways: dict[str, list[GatewayInfo]]
+
+
+class GatewayStat(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A gateway in STATSZ."""
+
+    gwid: int
+    name: str
+    sent: Volume
+    received: Volume
+    inbound_connections: int
+
+
+def add_connections(
+    page: Gatewayz,
+    options: GatewayzOptions,
+    clusters: RemoteClusters,
+    engine: GatewayViews,
+    *,
+    names: AccountNames,
+    clock: Clock,
+) -> Gatewayz:
+    """Return the page with the gateway connections by cluster, and with their accounts if requested."""
     views = {view.cid: view for view in engine.gateways()}
     renderer = _Renderer(options, engine, names=names, clock=clock)
-    selected = options.get("name", "")
-    outbound: dict[str, Any] = {}
+    outbound: dict[str, GatewayInfo] = {}
     for name in clusters.names:
-        if selected in ("", name):
-            connection = clusters.outbound(name)
-            if connection is not None and connection.cid in views:
-                configured = {"configured": clusters.is_configured(name)}
-                outbound[name] = configured | renderer.connection(connection, views[connection.cid])
-    inbound: dict[str, list[Any]] = {}
+        connection = clusters.outbound(name)
+        if options.name in ("", name) and connection is not None and connection.cid in views:
+            outbound[name] = renderer.connection(
+                connection, views[connection.cid], configured=clusters.is_configured(name)
+            )
+    inbound: dict[str, list[GatewayInfo]] = {}
     for connection in clusters.inbound:
-        if selected in ("", connection.name) and connection.cid in views:
-            result = {"configured": False} | renderer.connection(connection, views[connection.cid])
-            inbound.setdefault(connection.name, []).append(result)
-    # nats-server returns null if the requested gateway is not connected.
-    return {"outbound_gateways": outbound if outbound or not selected else None, "inbound_gateways": inbound}
+        if options.name in ("", connection.name) and connection.cid in views:
+            info = renderer.connection(connection, views[connection.cid], configured=False)
+            inbound.setdefault(connection.name, []).append(info)
+    return replace(page, outbound_gateways=outbound if outbound or not options.name else None, inbound_gateways=inbound)
 
 
 class _Renderer:
     """Renders gateway connections according to the request options."""
 
-    def __init__(self, options: Mapping[str, Any], engine: GatewayViews, *, names: AccountNames, clock: Clock) -> None:
+    def __init__(self, options: GatewayzOptions, engine: GatewayViews, *, names: AccountNames, clock: Clock) -> None:
         self._options = options
         self._engine = engine
         self._names = names
         self._clock = clock
 
-    def connection(self, connection: Connection, view: ConnectionView) -> dict[str, Any]:
+    def connection(self, connection: Connection, view: ConnectionView, *, configured: bool) -> GatewayInfo:
         """Render a connection and its requested accounts."""
-        result: dict[str, Any] = {"connection": _connection(connection, view, self._clock)}
-        if self._options.get("accounts") or self._options.get("account_name"):
+        accounts, only = list[GatewayAccount](), self._options.account_name
+        if self._options.accounts or only:
             accounts = self._outbound(connection.cid) if connection.outbound else self._inbound()
-            if selected := [account for account in accounts if self._is_selected(account["name"])]:
-                result["accounts"] = selected
-        return result
+        selected = [account for account in accounts if only in ("", account.name)]
+        return GatewayInfo(
+            configured=configured, connection=_connection(connection, view, self._clock), accounts=selected
+        )
 
-    def _is_selected(self, name: str) -> bool:
-        only = self._options.get("account_name", "")
-        return only in ("", name)
-
-    def _inbound(self) -> list[dict[str, Any]]:
+    def _inbound(self) -> list[GatewayAccount]:
         """Render the accounts of an inbound gateway, which are always in interest-only mode."""
-        return [_account(name, _INTEREST_ONLY) for name in self._names.all]
+        return [_account(name, "interest_only") for name in self._names.all]
 
-    def _outbound(self, cid: int) -> list[dict[str, Any]]:
+    def _outbound(self, cid: int) -> list[GatewayAccount]:
         subscriptions: dict[int, list[SubscriptionView]] = {}
-        if self._options.get("subscriptions") or self._options.get("subscriptions_detail"):
+        if self._options.subscriptions or self._options.subscriptions_detail:
             for sub in self._engine.subscriptions([cid]):
                 subscriptions.setdefault(sub.account, []).append(sub)
         accounts = []
         for view in self._engine.gateway_accounts(cid):
-            result = _account(self._names.by_number(view.number), view.interest_mode)
-            counts = (
-                ("no_interest_count", view.no_interest),
-                ("num_subs", view.subscriptions + view.queue_subscriptions),
-                ("num_queue_subs", view.queue_subscriptions),
+            lists = render_subscriptions(
+                subscriptions.get(view.account, ()), detailed=self._options.subscriptions_detail
             )
-            result |= {name: value for name, value in counts if value}
-            result |= self._render_subscriptions(subscriptions.get(view.number, ()))
-            accounts.append(result)
+            account = replace(
+                _account(self._names.by_number(view.account), view.mode),
+                no_interest_count=view.no_interest,
+                num_subs=view.subs + view.queue_subs,
+                num_queue_subs=view.queue_subs,
+                subscriptions_list=lists.subjects,
+                subscriptions_list_detail=[replace(each, sid="") for each in lists.details],
+            )
+            accounts.append(account)
         return accounts
 
-    def _render_subscriptions(self, subscriptions: Iterable[SubscriptionView]) -> dict[str, Any]:
-        ordered = sort_by_sid(subscriptions)
-        if not ordered:
-            return {}
-        if self._options.get("subscriptions_detail"):
-            return {"subscriptions_list_detail": [subscription_detail(sub) | {"sid": ""} for sub in ordered]}
-        return {"subscriptions_list": [sub.subject.decode(errors="replace") for sub in ordered]}
+
+def _account(name: str, mode: InterestMode) -> GatewayAccount:
+    return GatewayAccount(name=name, interest_mode=_MODE_NAMES[mode], interest_only_threshold=INTEREST_ONLY_THRESHOLD)
 
 
-def _account(name: str, mode: str) -> dict[str, Any]:
-    return {"name": name, "interest_mode": mode, "interest_only_threshold": INTEREST_ONLY_THRESHOLD}
-
-
-def _connection(connection: Connection, view: ConnectionView, clock: Clock) -> dict[str, Any]:
+def _connection(connection: Connection, view: ConnectionView, clock: Clock) -> ConnectionInfo:
     start, last = clock.to_wall(view.opened_ns), clock.to_wall(view.last_in_ns)
-    row: dict[str, Any] = {
-        "cid": connection.cid,
-        "kind": "Gateway",
-        "ip": connection.ip,
-        "port": connection.port,
-        "start": rfc3339(start),
-        "last_activity": rfc3339(last),
-    }
-    if view.rtt_ns:
-        row["rtt"] = format_go_duration(view.rtt_ns)
-    return row | {
-        "uptime": format_uptime(clock.wall_ns - start),
-        "idle": format_uptime(clock.wall_ns - last),
-        "pending_bytes": view.pending_bytes,
-        "in_msgs": view.traffic.in_msgs,
-        "out_msgs": view.traffic.out_msgs,
-        "in_bytes": view.traffic.in_bytes,
-        "out_bytes": view.traffic.out_bytes,
-        "subscriptions": view.subscriptions,
-        "name": connection.info.server_id,
-    }
+    return ConnectionInfo(
+        cid=connection.cid,
+        kind="Gateway",
+        ip=connection.ip,
+        port=connection.port,
+        start=rfc3339(start),
+        last_activity=rfc3339(last),
+        rtt=format_go_duration(view.rtt_ns) if view.rtt_ns else "",
+        uptime=format_uptime(clock.wall_ns - start),
+        idle=format_uptime(clock.wall_ns - last),
+        pending_bytes=view.pending_bytes,
+        **asdict(view.traffic),
+        subscriptions=view.subscriptions,
+        name=connection.info.server_id,
+    )
 
 
-def gateway_traffic(clusters: RemoteClusters, views: Iterable[ConnectionView]) -> list[dict[str, Any]]:
+def gateway_traffic(clusters: RemoteClusters, views: Iterable[ConnectionView]) -> list[GatewayStat]:
     """Render the gateway statistics for STATSZ."""
     by_cid = {view.cid: view for view in views}
     result = []
@@ -153,16 +202,11 @@ def gateway_traffic(clusters: RemoteClusters, views: Iterable[ConnectionView]) -
         view = None if connection is None else by_cid.get(connection.cid)
         if view is not None:
             inbound = [by_cid[c.cid] for c in clusters.inbound if c.name == name and c.cid in by_cid]
+            sent = Volume(view.traffic.out_msgs, view.traffic.out_bytes)
+            received = Volume(
+                sum(each.traffic.in_msgs for each in inbound), sum(each.traffic.in_bytes for each in inbound)
+            )
             result.append(
-                {
-                    "gwid": view.cid,
-                    "name": name,
-                    "sent": {"msgs": view.traffic.out_msgs, "bytes": view.traffic.out_bytes},
-                    "received": {
-                        "msgs": sum(other.traffic.in_msgs for other in inbound),
-                        "bytes": sum(other.traffic.in_bytes for other in inbound),
-                    },
-                    "inbound_connections": len(inbound),
-                }
+                GatewayStat(gwid=view.cid, name=name, sent=sent, received=received, inbound_connections=len(inbound))
             )
     return result

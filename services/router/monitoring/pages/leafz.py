@@ -2,43 +2,60 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from msgspec import Struct
+from msgspec.structs import asdict
 
 from services.router.leafnodes.registry import LeafPeer
 from services.shared.engine.views import ConnectionView
-from services.shared.wire.times import format_go_duration, rfc3339
+from services.shared.system.request_options import RequestOptions
+from services.shared.wire.times import format_go_duration
 
 
-def leafz(
-    rows: Iterable[tuple[LeafPeer, ConnectionView, str | None]],
-    *,
-    server_id: str,
-    now_ns: int,
-    subjects: Mapping[int, Sequence[str]] | None = None,
-) -> dict[str, Any]:
-    """Render (peer, view, compression mode) rows. `subjects`, if given, lists subscriptions by connection ID."""
-    leafnodes = []
-    for peer, view, mode in rows:
-        row = _leaf(peer, view, None if subjects is None else subjects.get(peer.cid, ()))
-        leafnodes.append(row | {"compression": mode or peer.compression})
-    return {"server_id": server_id, "now": rfc3339(now_ns), "leafnodes": len(leafnodes), "leafs": leafnodes}
+class LeafzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "LeafzEventOptions"
+
+    subscriptions: bool = False
+    account: str = ""
 
 
-def _leaf(peer: LeafPeer, view: ConnectionView, subjects: Sequence[str] | None) -> dict[str, Any]:
-    row: dict[str, Any] = {"id": peer.cid, "name": peer.remote_name, "is_spoke": peer.spoke}
-    if peer.isolated:
-        row["is_isolated"] = True
-    row |= {"account": peer.account, "ip": peer.ip, "port": peer.port}
-    if view.rtt_ns:
-        row["rtt"] = format_go_duration(view.rtt_ns)
-    row |= {
-        "in_msgs": view.traffic.in_msgs,
-        "out_msgs": view.traffic.out_msgs,
-        "in_bytes": view.traffic.in_bytes,
-        "out_bytes": view.traffic.out_bytes,
-        "subscriptions": view.subscriptions,
-    }
-    if subjects is not None:
-        row["subscriptions_list"] = list(subjects)
-    return row
+class LeafInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    id: int
+    name: str
+    is_spoke: bool
+    is_isolated: bool = False
+    account: str
+    ip: str
+    port: int
+    rtt: str = ""
+    in_msgs: int
+    out_msgs: int
+    in_bytes: int
+    out_bytes: int
+    subscriptions: int
+    subscriptions_list: list[str] | None = None
+    compression: str
+
+
+class Leafz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    now: str
+    leafnodes: int
+    leafs: list[LeafInfo]
+
+
+def describe_leaf(peer: LeafPeer, view: ConnectionView, *, mode: str | None, subjects: list[str] | None) -> LeafInfo:
+    """Render a connection. `mode` is its compression in the engine, and `subjects` are its subscriptions, if requested."""
+    return LeafInfo(
+        id=peer.cid,
+        name=peer.remote_name,
+        is_spoke=peer.spoke,
+        is_isolated=peer.isolated,
+        account=peer.account,
+        ip=peer.ip,
+        port=peer.port,
+        rtt=format_go_duration(view.rtt_ns) if view.rtt_ns else "",
+        **asdict(view.traffic),
+        subscriptions=view.subscriptions,
+        subscriptions_list=subjects,
+        compression=mode or peer.compression,
+    )

@@ -1,16 +1,39 @@
-"""Process-level endpoints: PROFILEZ validation, EXPVARZ, IPQUEUESZ and RAFTZ."""
+"""Process-level endpoints: PROFILEZ, EXPVARZ, IPQUEUESZ, and JSZ without JetStream."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
+from msgspec import Struct
+
+from services.shared.engine.views import Totals
+from services.shared.system.jetstream_status import NodeConfig, UsageStats
+from services.shared.system.request_options import RequestOptions
+from services.shared.wire.go_json.fields import Duration
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 
-PROFILEZ_OPTION_TYPES: Final = {"name": "string", "debug": "int", "duration": "int:time.Duration"}
-IPQUEUESZ_OPTION_TYPES: Final = {"all": "bool", "filter": "string"}
-RAFTZ_OPTION_TYPES: Final = {"account": "string", "group": "string"}
+
+class ProfilezOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "ProfilezEventOptions"
+
+    name: str = ""
+    debug: int = 0
+    duration: Duration = 0
+
+
+class IpqueueszOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "IpqueueszEventOptions"
+
+    all: bool = False
+    filter: str = ""
+
+
+class ExpvarzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "ExpvarzEventOptions"
+
+
 CPU_PROFILE: Final = "cpu"
 STACKS: Final = "goroutine"
 """The stack dump profile. It is the only one with a text format, selected by a nonzero `debug`."""
@@ -20,9 +43,14 @@ TRUSTED_PROFILE_MAX_NS: Final = 600_000_000_000
 """Maximum profile duration for this node's monitor. Other requesters are limited to PROFILE_MAX_NS."""
 
 
-def validate_profile_request(options: Mapping[str, Any], *, is_trusted: bool) -> str:
+class Profilez(Struct, frozen=True):
+    profile: bytes | None
+    error: str
+
+
+def validate_profile_request(options: ProfilezOptions, *, is_trusted: bool) -> str:
     """Return an error message, or an empty string if the request is valid."""
-    name, duration_ns = options.get("name", ""), options.get("duration", 0)
+    name, duration_ns = options.name, options.duration
     max_ns = TRUSTED_PROFILE_MAX_NS if is_trusted else PROFILE_MAX_NS
     if not name:
         return "Profile name not specified"
@@ -30,30 +58,63 @@ def validate_profile_request(options: Mapping[str, Any], *, is_trusted: bool) ->
         return f"Profile {quote(name)} not found"
     if not 0 <= duration_ns <= max_ns or (name == CPU_PROFILE and duration_ns == 0):
         return f"Duration {format_go_duration(duration_ns)} should be between 0s and {format_go_duration(max_ns)}"
-    if options.get("debug") and name != STACKS:
+    if options.debug and name != STACKS:
         return f"Profile {quote(name)} has no text format; open it with go tool pprof"
     return ""
 
 
-ENGINE_COUNTERS: Final = ("punts", "flush_stalls", "stalled", "stuck_bytes")
-"""Engine counters exposed through EXPVARZ."""
+class EngineCounters(Struct, frozen=True, kw_only=True):
+    punts: int
+    flush_stalls: int
+    stalled: int
+    stuck_bytes: int
+    waiting_events: int
+    dropped_events: int
+
+
+class MqttCounters(Struct, frozen=True):
+    connections: int
+    received_qos0: int
+    received_qos1: int
+    received_qos2: int
+    store_failures: int
+    protocol_errors: int
+
+
+class Expvarz(Struct, frozen=True, kw_only=True):
+    memstats: dict[str, int]
+    cmdline: Sequence[str]
+    engine: EngineCounters
+    mqtt: MqttCounters
 
 
 def expvarz(
-    *, memory_bytes: int, argv: Sequence[str], totals: Mapping[str, int], waiting_events: int, dropped_events: int
-) -> dict[str, Any]:
-    """Render the command line, memory usage and engine counters."""
-    engine = {name: totals[name] for name in ENGINE_COUNTERS}
-    engine |= {"waiting_events": waiting_events, "dropped_events": dropped_events}
-    mqtt = {name.removeprefix("mqtt_"): count for name, count in totals.items() if name.startswith("mqtt_")}
-    return {"memstats": {"Sys": memory_bytes}, "cmdline": list(argv), "engine": engine, "mqtt": mqtt}
+    *, memory_bytes: int, argv: Sequence[str], totals: Totals, waiting_events: int, dropped_events: int
+) -> Expvarz:
+    """Report the command line, memory usage and engine counters."""
+    engine = EngineCounters(
+        punts=totals.punts,
+        flush_stalls=totals.flush_stalls,
+        stalled=totals.stalled,
+        stuck_bytes=totals.backlog_bytes,
+        waiting_events=waiting_events,
+        dropped_events=dropped_events,
+    )
+    mqtt = MqttCounters(
+        totals.mqtt.conns, *totals.mqtt.received, totals.mqtt.store_failures, totals.mqtt.protocol_errors
+    )
+    return Expvarz(memstats={"Sys": memory_bytes}, cmdline=argv, engine=engine, mqtt=mqtt)
 
 
-def ipqueuesz() -> dict[str, Any]:
-    """Return an empty response: the router has no internal queues to report."""
-    return {}
+class DisabledJsz(UsageStats, frozen=True, kw_only=True):
+    """The JSZ response of a node without JetStream."""
 
-
-def raftz() -> dict[str, Any]:
-    """Return an empty response: the router has no Raft groups."""
-    return {}
+    server_id: str
+    now: str
+    disabled: bool = True
+    config: NodeConfig = NodeConfig(max_memory=0, max_storage=0)
+    streams: int = 0
+    consumers: int = 0
+    messages: int = 0
+    bytes: int = 0
+    total: int = 0

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import asdict, replace
 
+from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import Clock
-from services.router.monitoring.pages.subscriptions import subscription_detail
+from services.router.monitoring.pages.subscriptions import SubscriptionDetail, subscription_detail
 from services.shared.cluster.compression import reported_mode
 from services.shared.cluster.routes.local_server import permission_to_json
 from services.shared.cluster.routes.peer import Peer
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.identity.permissions import Permissions
+from services.shared.system.request_options import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 
@@ -39,38 +42,88 @@ class Interest(Struct, frozen=True, kw_only=True):
     account_name: Callable[[int], str]
 
 
+class RoutezOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "RoutezEventOptions"
+
+    subscriptions: bool = False
+    subscriptions_detail: bool = False
+
+
+class RouteInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    rid: int
+    remote_id: str
+    remote_name: str
+    did_solicit: bool
+    is_configured: bool
+    ip: str
+    port: int
+    start: str
+    last_activity: str
+    rtt: str = ""
+    uptime: str
+    idle: str
+    imported: object = field(default=None, name="import")
+    export: object = None
+    pending_size: int
+    in_msgs: int
+    out_msgs: int
+    in_bytes: int
+    out_bytes: int
+    subscriptions: int
+    subscriptions_list: list[str] = []
+    subscriptions_list_detail: list[SubscriptionDetail] = []
+    account: str = ""
+    compression: str
+
+
+class Routez(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    server_name: str
+    now: str
+    imported: object = field(default=None, name="import")
+    export: object = None
+    num_routes: int
+    routes: list[RouteInfo]
+
+
+class RouteStat(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A route in STATSZ."""
+
+    rid: int
+    name: str
+    sent: Volume
+    received: Volume
+    pending: int
+
+
 def routez(
     rows: Iterable[Row], clock: Clock, *, server_id: str, server_name: str, permissions: Permissions, interest: Interest
-) -> dict[str, Any]:
+) -> Routez:
     """Render the connected routes. `permissions` are the local cluster permissions."""
     routes = [_route(row, clock, interest) for row in rows]
-    return {
-        "server_id": server_id,
-        "server_name": server_name,
-        "now": rfc3339(clock.wall_ns),
-        **_permission_fields(permission_to_json(permissions.publish), permission_to_json(permissions.subscribe)),
-        "num_routes": len(routes),
-        "routes": routes,
-    }
+    return Routez(
+        server_id=server_id,
+        server_name=server_name,
+        now=rfc3339(clock.wall_ns),
+        imported=permission_to_json(permissions.publish) or None,
+        export=permission_to_json(permissions.subscribe) or None,
+        num_routes=len(routes),
+        routes=routes,
+    )
 
 
-def statistics(rows: Iterable[Row]) -> list[dict[str, Any]]:
+def statistics(rows: Iterable[Row]) -> list[RouteStat]:
     """Render the route statistics for STATSZ."""
     return [
-        {
-            "rid": peer.cid,
-            "name": peer.info.server_name or peer.info.server_id,
-            "sent": {"msgs": view.traffic.out_msgs, "bytes": view.traffic.out_bytes},
-            "received": {"msgs": view.traffic.in_msgs, "bytes": view.traffic.in_bytes},
-            "pending": view.pending_bytes,
-        }
+        RouteStat(
+            rid=peer.cid,
+            name=peer.info.server_name or peer.info.server_id,
+            sent=Volume(view.traffic.out_msgs, view.traffic.out_bytes),
+            received=Volume(view.traffic.in_msgs, view.traffic.in_bytes),
+            pending=view.pending_bytes,
+        )
         for peer, view, _ in rows
     ]
-
-
-def _permission_fields(imported: object, exported: object) -> dict[str, Any]:
-    """Return the `import` and `export` fields, omitting unrestricted ones."""
-    return {name: value for name, value in (("import", imported), ("export", exported)) if value}
 
 
 def build_rows(peers: Sequence[Peer], engine: RouteViews, *, compression: str) -> list[Row]:
@@ -84,48 +137,37 @@ def build_rows(peers: Sequence[Peer], engine: RouteViews, *, compression: str) -
     ]
 
 
-def _route(row: Row, clock: Clock, interest: Interest) -> dict[str, Any]:
+def _route(row: Row, clock: Clock, interest: Interest) -> RouteInfo:
     peer, view, compression = row
-    start, last = clock.to_wall(view.opened_ns), clock.to_wall(view.last_in_ns)
-    result: dict[str, Any] = {
-        "rid": peer.cid,
-        "remote_id": peer.info.server_id,
-        "remote_name": peer.info.server_name or peer.info.server_id,
-        "did_solicit": peer.solicited,
-        "is_configured": peer.explicit,
-        "ip": peer.ip,
-        "port": peer.port,
-        "start": rfc3339(start),
-        "last_activity": rfc3339(last),
-    }
-    if view.rtt_ns:
-        result["rtt"] = format_go_duration(view.rtt_ns)
-    result |= {
-        "uptime": format_uptime(clock.wall_ns - start),
-        "idle": format_uptime(clock.wall_ns - last),
-        **_permission_fields(peer.info.fields.get("import"), peer.info.fields.get("export")),
-        "pending_size": view.pending_bytes,
-        "in_msgs": view.traffic.in_msgs,
-        "out_msgs": view.traffic.out_msgs,
-        "in_bytes": view.traffic.in_bytes,
-        "out_bytes": view.traffic.out_bytes,
-        "subscriptions": view.subscriptions,
-        **_subscription_fields(interest.subs.get(peer.cid, ()), interest),
-    }
-    if peer.key.account:
-        result["account"] = peer.key.account
-    return result | {"compression": compression}
+    start, last, subs = clock.to_wall(view.opened_ns), clock.to_wall(view.last_in_ns), interest.subs.get(peer.cid, ())
+    return RouteInfo(
+        rid=peer.cid,
+        remote_id=peer.info.server_id,
+        remote_name=peer.info.server_name or peer.info.server_id,
+        did_solicit=peer.solicited,
+        is_configured=peer.explicit,
+        ip=peer.ip,
+        port=peer.port,
+        start=rfc3339(start),
+        last_activity=rfc3339(last),
+        rtt=format_go_duration(view.rtt_ns) if view.rtt_ns else "",
+        uptime=format_uptime(clock.wall_ns - start),
+        idle=format_uptime(clock.wall_ns - last),
+        imported=peer.info.fields.get("import") or None,
+        export=peer.info.fields.get("export") or None,
+        pending_size=view.pending_bytes,
+        **asdict(view.traffic),
+        subscriptions=view.subscriptions,
+        subscriptions_list=[sub.subject.decode(errors="replace") for sub in subs if not interest.detailed],
+        subscriptions_list_detail=[
+            _detail(sub, interest.account_name(sub.account)) for sub in subs if interest.detailed
+        ],
+        account=peer.key.account,
+        compression=compression,
+    )
 
 
-def _subscription_fields(subs: Sequence[SubscriptionView], interest: Interest) -> dict[str, Any]:
-    if not subs:
-        return {}
-    if not interest.detailed:
-        return {"subscriptions_list": [sub.subject.decode(errors="replace") for sub in subs]}
-    return {"subscriptions_list_detail": [_detail(sub, interest.account_name(sub.account)) for sub in subs]}
-
-
-def _detail(sub: SubscriptionView, account: str) -> dict[str, Any]:
+def _detail(sub: SubscriptionView, account: str) -> SubscriptionDetail:
     """Render a route subscription. It has no SID, so one is built from its account, subject and queue."""
     tokens = [b"R", account.encode(), sub.subject, *([sub.queue] if sub.queue else [])]
-    return subscription_detail(sub._replace(sid=b" ".join(tokens)))
+    return subscription_detail(replace(sub, sid=b" ".join(tokens)))

@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
 
-from services.router.monitoring.pages.subscriptions import subscription_detail
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from services.router.monitoring.pages.subscriptions import SubscriptionDetail, subscription_detail
 from services.shared.engine.views import SublistStats, SubscriptionView
+from services.shared.system.request_options import RequestOptions
 from services.shared.wire.times import rfc3339
 
-OPTION_TYPES: Final = {"offset": "int", "limit": "int", "subscriptions": "bool", "account": "string", "test": "string"}
-"""Request options and their Go types."""
+
+class SubszOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "SubszEventOptions"
+
+    offset: int = 0
+    limit: int = 0
+    subscriptions: bool = False
+    account: str = ""
+    test: str = ""
 
 
 def sum_stats(stats: Iterable[SublistStats]) -> SublistStats:
@@ -28,18 +38,46 @@ def sum_stats(stats: Iterable[SublistStats]) -> SublistStats:
     )
 
 
-def sublist_stats(stats: SublistStats) -> dict[str, Any]:
+class SublistInfo(Struct, frozen=True, kw_only=True):
+    num_subscriptions: int
+    num_cache: int
+    num_inserts: int
+    num_removes: int
+    num_matches: int
+    cache_hit_rate: float
+    max_fanout: int
+    avg_fanout: float
+
+
+class Subsz(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    server_id: str
+    now: str
+    num_subscriptions: int
+    num_cache: int
+    num_inserts: int
+    num_removes: int
+    num_matches: int
+    cache_hit_rate: float
+    max_fanout: int
+    avg_fanout: float
+    total: int
+    offset: int
+    limit: int
+    subscriptions_list: list[SubscriptionDetail] = []
+
+
+def sublist_stats(stats: SublistStats) -> SublistInfo:
     """Render sublist statistics."""
-    return {
-        "num_subscriptions": stats.subscriptions,
-        "num_cache": stats.cached,
-        "num_inserts": stats.inserts,
-        "num_removes": stats.removes,
-        "num_matches": stats.matches,
-        "cache_hit_rate": _ratio(stats.hits, stats.matches),
-        "max_fanout": stats.fanout_max,
-        "avg_fanout": _ratio(stats.fanout_total, stats.cached),
-    }
+    return SublistInfo(
+        num_subscriptions=stats.subscriptions,
+        num_cache=stats.cached,
+        num_inserts=stats.inserts,
+        num_removes=stats.removes,
+        num_matches=stats.matches,
+        cache_hit_rate=_ratio(stats.hits, stats.matches),
+        max_fanout=stats.fanout_max,
+        avg_fanout=_ratio(stats.fanout_total, stats.cached),
+    )
 
 
 def _ratio(part: int, whole: int) -> int | float:
@@ -58,16 +96,15 @@ def subsz(
     total: int = 0,
     page: Sequence[SubscriptionView] = (),
     account_name: Callable[[int], str] = str,
-) -> dict[str, Any]:
+) -> Subsz:
     """Render the statistics and an optional page of subscriptions. `account_name` resolves account numbers."""
-    result = {
-        "server_id": server_id,
-        "now": rfc3339(now_ns),
-        **sublist_stats(stats),
-        "total": total,
-        "offset": offset,
-        "limit": limit,
-    }
-    if page:
-        result["subscriptions_list"] = [subscription_detail(sub, account=account_name(sub.account)) for sub in page]
-    return result
+    details = [subscription_detail(sub, account=account_name(sub.account)) for sub in page]
+    return Subsz(
+        server_id=server_id,
+        now=rfc3339(now_ns),
+        **asdict(sublist_stats(stats)),
+        total=total,
+        offset=offset,
+        limit=limit,
+        subscriptions_list=details,
+    )

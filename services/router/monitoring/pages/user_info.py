@@ -2,28 +2,51 @@
 
 from __future__ import annotations
 
-from typing import Any
+from msgspec import Struct
 
 from services.router.auth.directory import AuthDirectory, User, UserKind
 from services.router.connections.metadata import ConnectionMetadata
 from services.shared.identity.permissions import Permissions, SubjectPermission
 
 
-def user_info(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> dict[str, Any]:
+class SubjectRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    allow: list[str] = []
+    deny: list[str] = []
+
+
+class ResponseRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    max: int
+    ttl: int
+
+
+class PermissionsInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    publish: SubjectRules
+    subscribe: SubjectRules
+    responses: ResponseRules | None = None
+
+
+class UserInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    user: str
+    account: str
+    account_name: str
+    user_name: str = ""
+    permissions: PermissionsInfo | None = None
+    expires: int | None = None
+
+
+def user_info(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> UserInfo:
     """Render a connection's user, account, permissions and remaining lifetime."""
-    account = metadata.account
-    result: dict[str, Any] = {"user": metadata.user, "account": account}
-    result["account_name"] = metadata.account_name or account
-    if metadata.jwt_name:
-        result["user_name"] = metadata.jwt_name
     user = _jwt_user(metadata, directory, now_ns=now_ns) if metadata.jwt else _user(metadata, directory)
-    if user is not None and user.permissions is not None:
-        result["permissions"] = _permissions(user.permissions)
-    if metadata.callout_permissions is not None:
-        result["permissions"] = _permissions(metadata.callout_permissions)
-    if user is not None and user.credentials is not None and user.credentials.expires_ns is not None:
-        result["expires"] = max(user.credentials.expires_ns - now_ns, 0)
-    return result
+    permissions = metadata.callout_permissions or (user.permissions if user else None)
+    expires_ns = user.credentials.expires_ns if user and user.credentials else None
+    return UserInfo(
+        user=metadata.user,
+        account=metadata.account,
+        account_name=metadata.account_name or metadata.account,
+        user_name=metadata.jwt_name,
+        permissions=None if permissions is None else _permissions(permissions),
+        expires=None if expires_ns is None else max(expires_ns - now_ns, 0),
+    )
 
 
 def _jwt_user(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> User | None:
@@ -47,20 +70,16 @@ def _user(metadata: ConnectionMetadata, directory: AuthDirectory) -> User | None
             return None
 
 
-def _permissions(permissions: Permissions) -> dict[str, Any]:
-    result: dict[str, Any] = {
-        "publish": _subjects(permissions.publish),
-        "subscribe": _subjects(permissions.subscribe),
-    }
-    if permissions.responses is not None:
-        result["responses"] = {"max": permissions.responses.max_msgs, "ttl": permissions.responses.expires_ns}
-    return result
+def _permissions(permissions: Permissions) -> PermissionsInfo:
+    responses = permissions.responses
+    return PermissionsInfo(
+        publish=_subjects(permissions.publish),
+        subscribe=_subjects(permissions.subscribe),
+        responses=ResponseRules(max=responses.max_msgs, ttl=responses.expires_ns) if responses else None,
+    )
 
 
-def _subjects(permission: SubjectPermission | None) -> dict[str, Any]:
-    result: dict[str, Any] = {}
-    if permission is not None and permission.allow:
-        result["allow"] = list(permission.allow)
-    if permission is not None and permission.deny:
-        result["deny"] = list(permission.deny)
-    return result
+def _subjects(permission: SubjectPermission | None) -> SubjectRules:
+    return (
+        SubjectRules(allow=list(permission.allow or ()), deny=list(permission.deny)) if permission else SubjectRules()
+    )

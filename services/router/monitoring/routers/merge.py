@@ -6,19 +6,21 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
+
 from services.router.monitoring.pages import connz, subsz
 from services.shared.config.units import parse_duration_ns
-from services.shared.system.request_options import FILTERS, OptionsError, parse_request_options
+from services.shared.system.request_options import OptionsError, parse_request_options
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json
 
-JsonObject: TypeAlias = dict[str, Any]
-
-_LISTS: Final = {
-    "CONNZ": connz.OPTION_TYPES,
-    "ACCOUNT.CONNZ": connz.OPTION_TYPES,
-    "SUBSZ": subsz.OPTION_TYPES,
-    "ACCOUNT.SUBSZ": subsz.OPTION_TYPES,
+_PageOptions: TypeAlias = connz.ConnzOptions | subsz.SubszOptions
+_LISTS: Final[Mapping[str, type[_PageOptions]]] = {
+    "CONNZ": connz.ConnzOptions,
+    "ACCOUNT.CONNZ": connz.ConnzOptions,
+    "SUBSZ": subsz.SubszOptions,
+    "ACCOUNT.SUBSZ": subsz.SubszOptions,
 }
 MERGED_ENDPOINTS: Final = frozenset((*_LISTS, "KICK", "LDM"))
 """The endpoints that every router must answer. For the others, adding up counters is enough."""
@@ -59,13 +61,13 @@ class MergedRequest:
 
     def __init__(self, endpoint: str, body: bytes) -> None:
         self.body = body
-        self._options: JsonObject | None = None
+        self._options: _PageOptions | None = None
         if endpoint in _LISTS:
             try:
-                self._options = parse_request_options(body, kind=endpoint, field_types={**FILTERS, **_LISTS[endpoint]})
+                self._options = parse_request_options(body, _LISTS[endpoint])
             except OptionsError:
                 return  # Every router answers with the same error.
-            self.body = encode_json(self._options | {"offset": 0, "limit": sum(connz.page_bounds(self._options))})
+            self.body = encode_json(replace(self._options, offset=0, limit=sum(connz.page_bounds(self._options))))
 
     def merge(self, local: bytes, others: Sequence[bytes]) -> bytes:
         """Combine the routers' responses into one."""
@@ -77,16 +79,16 @@ class MergedRequest:
             self._merge_pages([response["data"] for response in responses], self._options)
         return encode_json(responses[0])
 
-    def _merge_pages(self, pages: Sequence[JsonObject], options: JsonObject) -> None:
+    def _merge_pages(self, pages: Sequence[JsonObject], options: _PageOptions) -> None:
         """Merge all pages into the first, in place."""
         first, (offset, limit) = pages[0], connz.page_bounds(options)
         first |= {"total": sum(page["total"] for page in pages), "offset": offset, "limit": limit}
-        if "connections" not in first:
+        if isinstance(options, subsz.SubszOptions):
             rows = [row for page in pages for row in page.pop("subscriptions_list", ())][offset : offset + limit]
             first |= {"subscriptions_list": rows} if rows else {}
         elif first["connections"] is not None:
             rows = sorted((row for page in pages for row in page["connections"] or ()), key=itemgetter("cid"))
-            if (order := _SORT_ORDERS.get(options.get("sort", ""))) is not None:
+            if (order := _SORT_ORDERS.get(options.sort)) is not None:
                 rows.sort(key=order.key, reverse=order.descending)
             first["connections"] = rows[offset : offset + limit]
             first["num_connections"] = len(first["connections"])

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Final
+import operator
+from collections.abc import Iterable
+from typing import TypeVar, cast
 
 import msgspec
-from msgspec.structs import replace
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
-from services.shared.engine.views import AccountView, Traffic
+from services.shared.engine.views import AccountView, Totals, Traffic
 
-_NOT_ADDED: Final = ("now_ns", "subscriptions")
-"""Each router already counts the others' interest among its subscriptions."""
+T = TypeVar("T")
+
+
+def add_counters(left: T, right: T) -> T:
+    """Add two numbers, or two structs or tuples of them field by field."""
+    if isinstance(left, Struct) and isinstance(right, Struct):
+        return type(left)(*map(add_counters, astuple(left), astuple(right)))
+    if isinstance(left, tuple) and isinstance(right, tuple):
+        return cast("T", tuple(map(add_counters, left, right)))
+    return cast("T", operator.add(left, right))
 
 
 class AccountCounters(msgspec.Struct, array_like=True):
@@ -25,18 +35,18 @@ class AccountCounters(msgspec.Struct, array_like=True):
 class Counters(msgspec.Struct):
     """One router's counters. `accounts` is keyed by name and omits unused accounts."""
 
-    totals: dict[str, int] = {}
+    totals: Totals = Totals()
     accounts: dict[str, AccountCounters] = {}
 
     @classmethod
-    def from_engine(cls, totals: Mapping[str, int], accounts: Iterable[tuple[str, AccountView]]) -> Counters:
+    def from_engine(cls, totals: Totals, accounts: Iterable[tuple[str, AccountView]]) -> Counters:
         """Build the counters from the engine's totals and account views."""
         return cls(
-            totals={name: count for name, count in totals.items() if name not in _NOT_ADDED},
+            totals=replace(totals, subs=0),  # Each router already counts the others' interest among its subscriptions.
             accounts={
                 name: AccountCounters(view.connections, view.traffic, view.slow_consumers)
                 for name, view in accounts
-                if view.connections or any(view.traffic)
+                if view.connections or view.traffic != Traffic()
             },
         )
 
@@ -47,6 +57,6 @@ class Counters(msgspec.Struct):
         return replace(
             view,
             connections=view.connections + extra.connections,
-            traffic=Traffic(*map(sum, zip(view.traffic, extra.traffic, strict=True))),
+            traffic=add_counters(view.traffic, extra.traffic),
             slow_consumers=view.slow_consumers + extra.slow_consumers,
         )

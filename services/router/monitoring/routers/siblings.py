@@ -7,7 +7,6 @@ queries its siblings and merges their responses with its own. Connection counts 
 from __future__ import annotations
 
 import itertools
-import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol, TypeAlias
 
@@ -17,7 +16,8 @@ import trio
 from services.router.connections.counts import Count
 from services.router.monitoring.routers.node_counters import Counters
 from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.native import ForwardingEngine
+from services.shared.net.replies import PendingRequests
 from services.shared.role_link.info import info_line
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, decode_json
@@ -109,7 +109,7 @@ class Siblings:
         self._forwards_api = False
         self.on_api_forwarding: Callable[[], None] = lambda: None
         self._ids = itertools.count(1)
-        self._queries: dict[int, trio.MemorySendChannel[bytes]] = {}
+        self._queries = PendingRequests[bytes]()
         self.listener: CountListener | None = None
 
     def counters(self) -> Sequence[Counters]:
@@ -137,13 +137,11 @@ class Siblings:
     async def query(self, query: Query) -> list[bytes]:
         """Query all siblings and return their responses. This also refreshes their counters."""
         query, expected = msgspec.structs.replace(query, id=next(self._ids)), len(self._counters)
-        self._queries[query.id], receiver = trio.open_memory_channel[bytes](math.inf)
         responses: list[bytes] = []
-        self._broadcast(query)
-        with trio.move_on_after(QUERY_TIMEOUT_S):
+        with self._queries.expect(query.id) as replies, trio.move_on_after(QUERY_TIMEOUT_S):
+            self._broadcast(query)
             while len(responses) < expected:
-                responses.append(await receiver.receive())
-        del self._queries[query.id]
+                responses.append(await replies.next())
         if len(responses) < expected:
             self._log.warn(
                 f"{expected - len(responses)} of the node's routers did not answer; monitoring is incomplete"
@@ -181,8 +179,7 @@ class Siblings:
                 self._engine.send_to_peer(cid, info_line(self._report(query)))
             case Report() as report:
                 self._counters[cid] = report.counters
-                if report.id in self._queries:
-                    self._queries[report.id].send_nowait(report.answer)
+                self._queries.deliver(report.id, report.answer)
             case CountsChanged() as counts if self.listener is not None:
                 self.listener.on_sibling_counts(cid, counts)
             case CloseSurplus(cids) if self.listener is not None:

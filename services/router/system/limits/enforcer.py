@@ -76,7 +76,7 @@ class LimitEnforcer:
         kept_leafnodes = leafnodes[: limits.leafnodes] if limits.leafnodes >= 0 else leafnodes
         surplus = leafnodes[len(kept_leafnodes) :]
         if limits.clients >= 0:
-            views = core.engine.views.connections(core.engine.views.client_ids(core.numbers.number(name)))
+            views = core.engine.connections(core.engine.client_ids(core.numbers.number(name)))
             clients = [(decode_metadata(view.metadata).started_ns, view.cid) for view in views if view.metadata]
             surplus += sorted(clients + kept_leafnodes)[limits.clients :]
         self.close([cid for _, cid in surplus])
@@ -85,7 +85,7 @@ class LimitEnforcer:
         """Close those of the connections that this router has."""
         core, text = self._core, errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
         prefixes = {peer.cid: peer.log_prefix for peer in self._node.leafnodes()}
-        for view in core.engine.views.connections([cid for cid in cids if cid not in prefixes]):
+        for view in core.engine.connections([cid for cid in cids if cid not in prefixes]):
             if view.metadata:
                 prefixes[view.cid] = log_prefix_from_metadata(view.cid, decode_metadata(view.metadata))
         for cid in cids:

@@ -15,10 +15,11 @@ from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, C
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls.routes import parse_route_url
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import Handover, RemoteServer, TimeoutOverrides
+from services.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
+from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.rules import compile_permissions
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.wire.close_reasons import CloseReason
@@ -123,28 +124,20 @@ class EngineRouteTransport:
 
     def hand_over(self, fd: int, layers: Layers, key: RouteKey | None, peer: Peer, *, headers: bool) -> None:
         account = key.account if key is not None else ""
-        handover = Handover(
+        handover = Admission(
             cid=peer.cid,
             account=self._numbers.number(account) if account else 0,
-            one_account=bool(account),
-            pool_slot=key.slot if key is not None else None,
+            route_accounts="pinned" if account else "all" if key is None or key.slot is None else key.slot,
             permissions=self._compiled_permissions,
-            verbose=False,
-            pedantic=False,
-            echo=False,
-            headers=headers and self._headers,
-            no_responders=False,
+            options=ProtocolOptions(headers=headers and self._headers),
             payload_max=self._payload_max,
             subs_max=ROUTE_INTEREST_MAX,
             ping_interval_ns=self._ping_interval_ns,
-            first_pong_info=b"",
-            metadata=b"",
-            system=False,
             auth_timeout_ns=None,
             kind="route",
             remote=RemoteServer(peer.info.server_name, peer.info.traces, peer.info.identifies_requesters),
             timeouts=self._timeouts,
-            origins=peer.info.origins,
+            origin_support=OriginSupport(*peer.info.origins),
             peer_hash=self._hash(peer.info.server_id),
             jetstream=peer.info.has_jetstream,
             natsfleet=peer.info.throttles,
@@ -176,7 +169,7 @@ class EngineRouteTransport:
         self._engine.close(cid, reason, text)
 
     def last_received_ns(self, cid: int) -> int:
-        return next((view.last_in_ns for view in self._engine.views.routes() if view.cid == cid), 0)
+        return next((view.last_in_ns for view in self._engine.routes() if view.cid == cid), 0)
 
     def resume_reading(self, cid: int) -> None:
         self._engine.resume_peer(cid)

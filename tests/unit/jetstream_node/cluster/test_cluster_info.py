@@ -19,29 +19,30 @@ from services.jetstream_node.cluster.info import (
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
-from services.jetstream_node.storage.queries import RaftStatus
+from services.shared.engine.operations import RaftStatus
+from services.shared.wire.go_json.decoding import from_json
+from tests.kit.json_values import returning_json
 from tests.unit.jetstream_node.cluster.test_announcements import ONE, OTHER
 
 CONTEXT = ClusterContext(cluster="C1", system_account="$SYS", name_of=lambda number: f"n{number}")
 
 
 def make_follower(node: int, **overrides: Any) -> dict[str, Any]:
-    return {"node": node, "lag": 0, "silent_ns": 5, "alive": True, "current": True, **overrides}
+    return {"node": node, "lag": 0, "inactive_ns": 5, "alive": True, "current": True, **overrides}
 
 
 def make_status(*others: dict[str, Any], leader: int = 1) -> RaftStatus:
     return from_json(
-        {"leader": leader, "term": 1, "commit": 9, "applied": 9, "voters": [1, 2, 3], "others": list(others)},
+        {"leader": leader, "term": 1, "commit": 9, "applied": 9, "voters": [1, 2, 3], "followers": list(others)},
         RaftStatus,
     )
 
 
 def test_leader_reports_follower_progress() -> None:
-    status = make_status(make_follower(3, alive=False, current=False, lag=500, silent_ns=7), make_follower(2))
-    info = build_cluster_info(CONTEXT, status, group_name="S-R3F-x", since_ns=0)
+    status = make_status(make_follower(3, alive=False, current=False, lag=500, inactive_ns=7), make_follower(2))
+    info = returning_json(build_cluster_info)(CONTEXT, status, group_name="S-R3F-x", since_ns=0)
     assert list(info) == [
         "name",
         "raft_group",
@@ -58,24 +59,24 @@ def test_leader_reports_follower_progress() -> None:
 
 
 def test_all_peers_are_listed_without_leader() -> None:
-    info = build_cluster_info(CONTEXT, make_status(leader=0), group_name="S-R3F-x", since_ns=0)
+    info = returning_json(build_cluster_info)(CONTEXT, make_status(leader=0), group_name="S-R3F-x", since_ns=0)
     assert "leader" not in info
     assert [replica["name"] for replica in info["replicas"]] == ["n1", "n2", "n3"]
-    assert build_offline_info(CONTEXT, [2])["replicas"][0]["offline"]
+    assert returning_json(build_offline_info)(CONTEXT, [2])["replicas"][0]["offline"]
 
 
 def test_meta_info_reports_size_and_quorum() -> None:
-    info = build_meta_info(CONTEXT, make_status(make_follower(2), make_follower(3)), nodes=[1, 2, 3])
+    info = returning_json(build_meta_info)(CONTEXT, make_status(make_follower(2), make_follower(3)), nodes=[1, 2, 3])
     assert (info["leader"], info["cluster_size"], info["quorum_needed"]) == ("n1", 3, 2)
 
 
 def test_moving_stream_reports_target() -> None:
     config = StreamConfig(name="S", num_replicas=1)
     assignment = StreamAssignment(account="A", group=1, config=config, created="t", peers=(2,))
-    assert build_move_info(CONTEXT, assignment) == {}
-    move = build_move_info(CONTEXT, replace(assignment, origin=MoveOrigin(peers=(1,), config=config, started="u")))[
-        "desired"
-    ]
+    assert returning_json(build_move_info)(CONTEXT, assignment) is None
+    move = returning_json(build_move_info)(
+        CONTEXT, replace(assignment, origin=MoveOrigin(peers=(1,), config=config, started="u"))
+    )
     assert move["created"] == "u"
     assert [replica["name"] for replica in move["replicas"]] == ["n2"]
     assert move["origin"] == {"replicas": 1}

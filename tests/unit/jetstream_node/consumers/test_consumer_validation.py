@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -9,13 +10,13 @@ import pytest
 from services.jetstream_node.consumers.sourcing import adapt_config
 from services.jetstream_node.consumers.validation import normalize_config, validate_update
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.go_json.decoding import from_json
 
 SECOND_NS = 1_000_000_000
 
@@ -26,7 +27,7 @@ def make_config(*, stream: dict[str, Any] | None = None, **overrides: Any) -> Co
 
 
 def test_defaults_are_applied() -> None:
-    assert render_config(make_config(durable_name="D", name="D", ack_policy="explicit")) == {
+    assert json.loads(bytes(encode_config(make_config(durable_name="D", name="D", ack_policy="explicit")))) == {
         "durable_name": "D",
         "name": "D",
         "deliver_policy": "all",
@@ -70,7 +71,7 @@ def test_sourcing_consumer_depends_on_retention() -> None:
     assert adapt_config(requested, stream=log, token="T").name == "C-T"
     adapted = adapt_config(requested, stream=queue, token="T")
     result = normalize_config(adapted, stream=queue.config, limits=JetStreamLimits())
-    assert render_config(result) == {
+    assert json.loads(bytes(encode_config(result))) == {
         "durable_name": "C",
         "name": "C",
         "deliver_policy": "all",

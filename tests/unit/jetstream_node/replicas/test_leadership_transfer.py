@@ -15,6 +15,7 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
 from services.shared.config.options.accounts import AccountJetStream
+from services.shared.engine.operations import TransferLeadership
 from services.shared.telemetry.log import Logger
 
 ME, OTHER, GROUP = 1, 2, 7
@@ -33,12 +34,12 @@ async def test_stream_drains_until_transfer_ends(
     lifecycle: Any = SimpleNamespace(drain=make_recorder("drain"), resume=make_recorder("resume"))
     leaders = LeaderTracker(ME)
 
-    def transfer(group: int, transferee: int) -> None:
+    def transfer(operation: TransferLeadership) -> None:
         if "drain" in calls:
-            leaders.update(group, new_leader, term=2)
+            leaders.update(operation.group, new_leader, term=2)
         calls.append("transfer")
 
-    store: Any = SimpleNamespace(transfer=transfer)
+    store: Any = SimpleNamespace(operate_nowait=transfer)
     leaders.update(GROUP, ME, term=1)
     reconciler = Reconciler(
         MetaStateMachine(),

@@ -9,23 +9,22 @@ import pytest
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.storage.queries import ConsumerDefinition, ConsumerDefinitions, DefinitionPage
 from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.subjects import Subscription
+from services.shared.engine.messages import Subscription
+from services.shared.engine.queries import ConsumerDefinition, ConsumerDefinitions
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
 async def test_stream_accepts_messages_while_loading_and_stops_if_that_fails() -> None:
     subscribed: set[Subscription] = set()
 
-    async def query(group: int, page: ConsumerDefinitions) -> DefinitionPage:
+    async def query(group: int, page: ConsumerDefinitions) -> list[ConsumerDefinition]:
         if page.after:
-            assert {"s", "$JS.API.CONSUMER.MSG.NEXT.S.C0"} < {subject for _, subject, _, _ in subscribed}
+            assert {"s", "$JS.API.CONSUMER.MSG.NEXT.S.C0"} < {each.subject for each in subscribed}
             raise ApiError(ErrorCode.UNAVAILABLE)
-        return DefinitionPage([ConsumerDefinition(f"C{n}", "t", ConsumerConfig(), 0) for n in range(page.limit)])
+        return [ConsumerDefinition(f"C{n}", "t", b"{}", 0) for n in range(page.limit)]
 
     def ignore(*_: object, **__: object) -> tuple[()]:
         return ()

@@ -11,8 +11,8 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.streams.registry import Registry
+from services.shared.engine.operations import RaftStatus, RemoveStream
 from services.shared.telemetry.log import Logger
 
 ME = 1
@@ -28,14 +28,13 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         machine.apply(index, create)
     machine.apply(4, decode_entry({"delete": {"account": "A", "name": "GONE"}}))
 
-    async def remove(group: int) -> None:
-        removed.append(group)
-
-    async def raft_status(group):
+    async def operate(operation):
+        if isinstance(operation, RemoveStream):
+            removed.append(operation.group)
         return RaftStatus(is_assigned=False)
 
     unused: Any = None
-    store: Any = SimpleNamespace(remove=remove, raft_status=raft_status)
+    store: Any = SimpleNamespace(operate=operate)
     reconciler = Reconciler(
         machine,
         Registry({}),

@@ -10,16 +10,16 @@ import pytest
 from services.jetstream_node.rpc.messages import (
     ConsumerConfigs,
     RpcRequest,
-    RpcResponse,
     decode_call,
     decode_peer_call,
     decode_responses,
 )
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.wire.go_json.encoding import to_json
+from services.shared.wire.go_json.fields import JsonObject
+from tests.kit.json_values import as_json
 
 STREAM = {"account": "A", "name": "S"}
 NODE = {"number": 1, "life": 2, "start": 3, "name": "n1", "tags": ["a"], "memory_bytes": 4, "file_bytes": 5}
@@ -64,7 +64,7 @@ def test_request_round_trip(target: JsonObject) -> None:
 
 @pytest.mark.parametrize("text", [b'{"by":1}', b'{"done":{},"by":1}', b'{"refused":[503,10008,"x"],"by":1}'])
 def test_response_round_trip(text: bytes) -> None:
-    assert to_json(list(decode_responses([text], RpcResponse))) == [json.loads(text)]
+    assert as_json(list(decode_responses([text]))) == [json.loads(text)]
 
 
 @pytest.mark.parametrize(

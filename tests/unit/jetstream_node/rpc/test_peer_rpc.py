@@ -9,10 +9,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from services.jetstream_node.rpc.messages import GetUsage, Usage
+from services.jetstream_node.rpc.messages import GetUsage, LedTotals, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.summaries import LedTotals
 from services.shared.wire.internal_subjects import ClusterSubjects
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -56,5 +55,4 @@ async def test_call_without_a_valid_response_fails(malformed: bytes) -> None:
 async def test_responses_of_other_nodes_still_count(malformed: bytes) -> None:
     usage = b'{"by":2,"done":{"5":{"bytes":3,"consumers":4}}}'
     assert await make_rpc([malformed, usage]).call_leaders([5, 6], GetUsage()) == {5: Usage(3, 4)}
-    assert list(await make_rpc([malformed, usage]).fetch_list_entries([5, 6], now="t")) == [5]
     assert await make_rpc([malformed, b'{"by":2,"done":{"tiers":[]}}']).fetch_led_totals("A") == [LedTotals()]

@@ -8,10 +8,11 @@ import pytest
 from msgspec import field
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode, decode_optional, from_json, is_empty
-from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
+from services.shared.wire.go_json.decoding import from_json
+from services.shared.wire.go_json.encoding import to_json
+from services.shared.wire.go_json.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
 
 
 class Inner(Verbatim, frozen=True):

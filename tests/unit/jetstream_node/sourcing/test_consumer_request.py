@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.consumer_request import build_consumer_request
@@ -18,6 +17,7 @@ from services.jetstream_node.streams.sources import keep_encoding, list_sources
 from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.streams.validation import normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.go_json.decoding import from_json
 
 
 def make_config(**overrides: Any) -> StreamConfig:

@@ -10,11 +10,11 @@ import pytest
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.subject_index import SubjectIndex
 from services.shared.subjects.tokens import overlap
+from services.shared.wire.go_json.encoding import to_json
 
 NODES = (1, 2, 3)
 
@@ -58,7 +58,7 @@ def test_indexes_follow_changes(seed: int) -> None:
         )
         assert [stream.config for stream in account.mirrors_of("A")] == [each for each in configs if each.mirror]
         encoded = [json.loads(bytes(stream.encoded_config)) for stream in account.streams.values()]
-        assert encoded == list(map(render_config, configs))
+        assert encoded == list(map(to_json, configs))
         for totals in (account.totals, registry.totals):
             assert totals.count(3) == sum(config.num_replicas == 3 for config in configs)
             reserved = sum(max(config.max_bytes, 0) * config.num_replicas for config in configs)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
-from services.jetstream_node.schema.config import render_config
-from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.validation import check_subject_overlap, normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.go_json.decoding import from_json
 
 HOUR_NS = 3_600_000_000_000
 
@@ -21,7 +22,7 @@ def make_config(**overrides: Any) -> StreamConfig:
 
 
 def test_defaults_are_applied() -> None:
-    assert render_config(make_config()) == {
+    assert json.loads(bytes(encode_config(make_config()))) == {
         "name": "S",
         "subjects": ["S"],
         "retention": "limits",

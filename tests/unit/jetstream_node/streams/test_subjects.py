@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions, short_hash
+from services.shared.engine.messages import Subscription
+from services.shared.wire.go_json.decoding import from_json
 
 ACCOUNT = Account("$G", 3, is_system=False, limits=None)
 CONFIG = StreamConfig(name="S", subjects=["a", "b.>"], allow_direct=True)
@@ -20,15 +21,15 @@ def test_short_hash_matches_nats_server() -> None:
 
 def test_stream_subscriptions() -> None:
     assert list(iter_stream_subscriptions(ACCOUNT, STREAM)) == [
-        (3, "a", "", 32),
-        (3, "b.>", "", 32),
+        Subscription(3, "a", 32),
+        Subscription(3, "b.>", 32),
     ]
 
 
 def test_consumer_subscriptions() -> None:
     consumer = Consumer("C", from_json({"ack_policy": "explicit", "flow_control": True}, ConsumerConfig), "t")
     assert [
-        (subject, tag) for _, subject, _, tag in iter_consumer_subscriptions(ACCOUNT, STREAM, consumer, domain="hub")
+        (each.subject, each.tag) for each in iter_consumer_subscriptions(ACCOUNT, STREAM, consumer, domain="hub")
     ] == [
         ("$JS.API.CONSUMER.MSG.NEXT.S.C", 34),
         ("$JS.hub.API.CONSUMER.MSG.NEXT.S.C", 34),
@@ -38,7 +39,7 @@ def test_consumer_subscriptions() -> None:
         ("$JS.FC.hub.szMpdrwD.S.C.*", 35),
     ]
     no_ack = Consumer("N", from_json({}, ConsumerConfig), "t")
-    assert [subject for _, subject, _, _ in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [
+    assert [each.subject for each in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [
         "$JS.API.CONSUMER.MSG.NEXT.S.N",
         "$JS.ACK.S.N.HOLD",
         "$JS.ACK._.szMpdrwD.S.N.HOLD",

@@ -18,8 +18,8 @@ async def test_request_ends_when_no_responder_remains(autojump_clock: MockClock)
     store: Any = type("FakeStore", (), {"subscribe": lambda self, subscriptions: None})()
 
     def publish(messages: Sequence[Any]) -> None:
-        for _, _, reply, _, body in messages:
-            requester.on_message(Delivery(0, 0, 0, reply, b"", 0, b"one to " + body))
+        for each in messages:
+            requester.on_message(Delivery(0, 0, 0, each.reply, b"", b"", b"one to " + each.payload))
 
     requester, started = Requester(store, publish=publish), trio.current_time()
 

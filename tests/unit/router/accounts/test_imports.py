@@ -13,9 +13,8 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.config.options.node import Options
-from services.shared.engine.manual import ManualEngine
 from services.shared.telemetry.log import Logger
-from tests.golden.manual_router import ManualRouter
+from tests.kit.stepped_engine import SteppedEngine
 
 EXPORTER = AccountOptions(
     name="E",
@@ -48,22 +47,18 @@ def test_import_uses_response_settings_of_export() -> None:
     assert imports_by_account(Options(accounts=(EXPORTER,))) == {}
 
 
-class RecordingEngine(ManualEngine):
+class RecordingEngine(SteppedEngine):
     """An engine that records which accounts had imports installed."""
 
-    __slots__ = ("installed",)
-
     def install_imports(self, changes):  # type: ignore[no-untyped-def]
-        self.installed = [number for number, _ in changes]
-        super().install_imports(changes)
+        self.installed = list(changes)
+        self._engine.install_imports(changes)
 
 
 def test_only_accounts_whose_imports_changed_are_installed() -> None:
     stream = ResolvedStreamImport("E", "s", "s")
     one, other = AccountImports(streams=(stream,)), AccountImports(streams=(ResolvedStreamImport("E", "s", "t"),))
-    router = ManualRouter("accounts { E {}, A {}, B {}, C {} }")
-    engine = RecordingEngine.__new__(RecordingEngine)
-    engine._engine = router.engine._engine
+    engine = RecordingEngine(Options())
     numbers = AccountNumbers()
     for name in ("E", "A", "B", "C"):
         engine.install_account(numbers.number(name))

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import json
+import time
 
 import pytest
 
 from services.router.connections.metadata import decode_metadata
-from tests.golden.manual_router import ManualRouter
+from tests.golden.stepped_router import SteppedRouter
 
 
 def stored_metadata(connect: bytes, *, config: str = "") -> bytes:
-    router = ManualRouter(config)
+    router = SteppedRouter(config)
     router.connect().send(b"CONNECT %b\r\n" % connect)
-    [view] = router.engine.views.connections()
+    [view] = router.engine.connections()
     return view.metadata
 
 
@@ -29,7 +30,7 @@ def test_json_keys_of_an_authenticated_client() -> None:
     assert stored == {
         "ip": "127.0.0.1",
         "port": stored["port"],
-        "start": 1,
+        "start": pytest.approx(time.time_ns(), abs=60e9),
         "listener": "client",
         "type": "STANDARD",
         "account": "$G",

@@ -15,10 +15,9 @@ from services.router.leafnodes.outbound_handshake import (
     LeafFailed,
     LeafStep,
     OutboundHandshake,
-    StartCompression,
-    StartTls,
 )
 from services.router.leafnodes.protocol import HubInfo
+from services.shared.cluster.links.handshake import StartCompression, StartTls
 
 HUB = {"server_id": "NHUB", "client_id": 7, "nonce": "n", "info_on_connect": True, "leafnode_urls": ["h:1"]}
 BOUND = HUB | {"connect_info": True, "remote_account": "A"}

@@ -21,7 +21,8 @@ from services.router.listeners.tls_handshake import (
 from services.router.listeners.tls_mode import TLS_FIRST, TlsMode
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.net.tls import SecureStream, TlsServer, build_tls_server
+from services.shared.engine.native import TlsServer
+from services.shared.net.tls import SecureStream, build_tls_server
 from services.shared.wire.close_reasons import CloseReason
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.tls_peer import TlsPeer

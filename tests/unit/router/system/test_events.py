@@ -12,12 +12,12 @@ from services.router.system.events import EventSource, SystemEvents
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery
-from services.shared.engine.handover import Handover
-from services.shared.engine.limits import engine_limits
-from services.shared.engine.manual import ManualEngine
+from services.shared.engine.handover import Admission
+from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.system.heartbeat import ACCOUNT_INTERVAL_NS
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
+from tests.kit.stepped_engine import SteppedEngine
 
 SYSTEM, APP = 0, 1
 METADATA = {
@@ -32,11 +32,11 @@ METADATA = {
 
 
 class Router:
-    """A `SystemEvents` on a manual engine, with two accounts and a subscriber in the system account."""
+    """A `SystemEvents` on a stepped engine, with two accounts and a subscriber in the system account."""
 
     def __init__(self) -> None:
         options = Options()
-        self.engine = ManualEngine(engine_limits(options, memory_bytes=1 << 30), seed=1)
+        self.engine = SteppedEngine(options)
         numbers = AccountNumbers()
         for name in ("SYS", "APP"):
             self.engine.install_account(numbers.number(name))
@@ -47,7 +47,7 @@ class Router:
             server_id="ME",
             server_block=self._block,
             statistics=self._statistics,
-            account_stats=lambda name, view, leafnodes: {
+            account_stats=lambda name, view, leafnodes, server: {
                 "acc": name,
                 "conns": view.connections,
                 "leafnodes": leafnodes,
@@ -69,19 +69,14 @@ class Router:
 
     def connect(self, account: int) -> int:
         return self.engine.open(
-            Handover(
+            Admission(
                 cid=self.engine.next_cid(),
                 account=account,
                 permissions=None,
-                verbose=False,
-                pedantic=False,
-                echo=True,
-                headers=True,
-                no_responders=False,
+                options=ProtocolOptions(echo=True, headers=True),
                 payload_max=1 << 20,
                 subs_max=100,
                 ping_interval_ns=0,
-                first_pong_info=b"",
                 metadata=json.dumps(METADATA).encode() if account == APP else b"",
                 system=account == SYSTEM,
                 auth_timeout_ns=None,
@@ -96,7 +91,7 @@ class Router:
         return self.received()
 
     def received(self) -> list[tuple[str, dict[str, Any]]]:
-        lines = self.engine.take_output(self.watcher).data.split(b"\r\n")
+        lines = self.engine.take_output(self.watcher).split(b"\r\n")
         messages = []
         for head, body in itertools.pairwise(lines):
             if head.startswith(b"MSG "):
@@ -197,7 +192,7 @@ def test_conns_event_repeats_while_account_has_clients() -> None:
     assert router.received() == []
     router.events.tick(now_ns=ACCOUNT_INTERVAL_NS + 1)
     assert len(router.received()) == 1
-    router.engine.connection_lost(cid)
+    router.engine.disconnect(cid)
     router.events.tick(now_ns=2 * ACCOUNT_INTERVAL_NS + 1)
     router.events.tick(now_ns=3 * ACCOUNT_INTERVAL_NS + 1)
     assert router.received() == []

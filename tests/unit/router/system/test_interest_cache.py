@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from services.router.system.interest_cache import InterestCache
 from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits
-from services.shared.engine.manual import ManualEngine
 from tests.unit.router.system.test_events import SYSTEM, Router
 
 
@@ -23,21 +22,25 @@ class CachingRouter(Router):
         return self.cache.with_interest(subjects)
 
 
-class RecordingEngine(ManualEngine):
-    """An engine that records interest queries."""
+class RecordingEngine:
+    """Records the interest queries that reach an engine."""
 
-    __slots__ = ("queries",)
+    def __init__(self, engine):
+        self._engine = engine
+        self.interest_stamp = engine.interest_stamp
+        self.queries = []
 
-    def has_interest(self, account, subjects):  # type: ignore[no-untyped-def]
+    def has_interest(self, account, subjects):
         self.queries.append(list(subjects))
-        return super().has_interest(account, subjects)
+        return self._engine.has_interest(account, subjects)
 
 
 def test_no_interest_is_cached() -> None:
-    engine = RecordingEngine(engine_limits(Options(), memory_bytes=1 << 30), seed=1)
-    engine.queries = []
-    engine.install_account(SYSTEM)
+    router = Router()
+    engine = RecordingEngine(router.engine)
     cache = InterestCache(engine, account=SYSTEM)
+    engine.interest_stamp(SYSTEM)
+    router.engine.disconnect(router.watcher)  # The engine publishes the account's stamp with its next event.
     for subjects in ((b"a", b"b"), (b"b", b"a"), (b"b", b"c")):
         assert cache.with_interest(subjects) == set()
     assert engine.queries == [[b"a", b"b"], [b"c"]]

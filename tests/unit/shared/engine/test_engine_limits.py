@@ -19,4 +19,4 @@ def test_io_pool_excludes_forwarding_thread(engine_threads: int, processors: int
 @pytest.mark.parametrize(("configured", "bound"), [(0, 205), (160, 128)])
 def test_pending_limit_defaults_to_quarter_of_memory(configured: int, bound: int) -> None:
     options = Options(fleet=FleetOptions(pending_bytes_max=configured))
-    assert engine_limits(options, memory_bytes=1024)["pending_total_max"] == bound
+    assert engine_limits(options, memory_bytes=1024).pending_total_max == bound

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import EngineListener
+from services.shared.engine.handover import ListenerConfig
 from services.shared.engine.limits import engine_limits
+from services.shared.engine.native import ForwardingEngine
 from services.shared.role_link.handover import link_handover
 
 
 def test_epoll_registration_error_is_raised(tmp_path: Path) -> None:
     engine = ForwardingEngine(engine_limits(Options(), memory_bytes=1 << 30), seed=1, io_threads=0)
-    listener = EngineListener(number=0, initial_handover=link_handover(0, kind="client"), info=(b"", b""), nonce=False)
+    listener = ListenerConfig(number=0, initial_admission=link_handover(0, kind="client"), info=(b"", b""), nonce=False)
     try:
         # epoll rejects regular files with EPERM.
         with pytest.raises(PermissionError):

@@ -10,8 +10,9 @@ import pytest
 import trio
 
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
+from services.shared.engine.native import TlsSession
 from services.shared.net.layered_stream import LayeredStream, LayerError
-from services.shared.net.tls import TlsHandshakeError, TlsSession, build_tls_client, build_tls_server
+from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.s2 import StreamReader, encode_uncompressed
 

@@ -12,14 +12,8 @@ import trio
 from msgspec.structs import replace
 
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.engine import _native
-from services.shared.net.tls import (
-    SecureStream,
-    TlsHandshakeError,
-    TlsSession,
-    build_tls_server,
-    tls_handshake,
-)
+from services.shared.engine.native import NotTlsError, TlsError, TlsSession, spki_sha256
+from services.shared.net.tls import SecureStream, TlsHandshakeError, build_tls_server, tls_handshake
 from tests.kit.certificates import Certificate, CertificateAuthority
 from tests.kit.tls_peer import TlsPeer
 
@@ -95,7 +89,7 @@ async def test_session_reports_version_cipher_and_certificate(
         der = session.peer_certificate_der
         assert der == ssl.PEM_cert_to_DER_cert(client_certificate.cert_file.read_text())
         assert session.peer_certificates_der[0] == der
-        spki = _native.spki_sha256(der)
+        spki = spki_sha256(der)
         assert spki is not None and spki.hex() == client_certificate.spki_sha256
         assert not session.resumed
 
@@ -219,10 +213,10 @@ async def test_invalid_handshake_errors(options: TlsOptions, sent: bytes, text: 
 def test_session_is_unusable_after_failure(options: TlsOptions) -> None:
     session = build_tls_server(options).accept()
     for _ in range(2):
-        with pytest.raises(_native.NotTlsError):
+        with pytest.raises(NotTlsError):
             session.receive(b"GET /")
     assert session.take_output() == b""
-    with pytest.raises(_native.TlsError):
+    with pytest.raises(TlsError):
         session.write_plain(b"INFO {}\r\n")
 
 

@@ -4,22 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
-from services.shared.system.request_options import OptionsError, matches_filters, parse_request_options
-
-FIELD_TYPES = {
-    "sort": "string:server.SortOpt",
-    "auth": "bool",
-    "limit": "int",
-    "cid": "uint64",
-    "tags": "[]string",
-    "http_requests": "map",
-}
+from services.router.monitoring.pages.connz import ConnzOptions
+from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
+from services.shared.system.server_info import ServerInfo
 
 
 def read(body: bytes) -> dict[str, Any]:
-    return parse_request_options(body, kind="ConnzEventOptions", field_types=FIELD_TYPES)
+    return msgspec.to_builtins(parse_request_options(body, ConnzOptions))
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"null", b'{"unknown":1}', b'{"auth":null}'])
@@ -84,4 +78,4 @@ def test_pathological_requests_are_rejected(body: bytes) -> None:
 )
 def test_server_filters(filters: dict[str, Any], expected: bool) -> None:
     server = {"name": "n1", "cluster": "C1", "host": "127.0.0.1", "tags": ("az:1", "ssd"), "domain": "hub"}
-    assert matches_filters(filters, **server) is expected
+    assert RequestOptions(**filters).selects(ServerInfo(**server, id="", metadata={})) is expected

@@ -10,10 +10,13 @@ from typing import Any
 
 import pytest
 
+from services.router.monitoring.connection_endpoints import CidOptions
+from services.router.monitoring.pages.connz import ConnzOptions
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
 from services.shared.system.encoding import encode_response
-from services.shared.system.requests import ANONYMOUS, DONE, Endpoint, EndpointError, Request, Requester, SystemServices
+from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import ANONYMOUS, DONE, Endpoint, EndpointError, Requester, SystemServices
 from services.shared.system.server_info import server_info
 
 
@@ -30,7 +33,7 @@ def call(services: SystemServices, endpoint: Endpoint, body: bytes = b"", reques
 
 
 def test_response_includes_server_info(services: SystemServices) -> None:
-    response = call(services, Endpoint(lambda request: {"a": 1}))
+    response = call(services, Endpoint(lambda *_: {"a": 1}, RequestOptions))
     assert list(response) == ["server", "data"]
     assert list(response["server"]) == [
         "name",
@@ -49,61 +52,61 @@ def test_response_includes_server_info(services: SystemServices) -> None:
 
 
 def test_responses_have_sequence_numbers(services: SystemServices) -> None:
-    endpoint = Endpoint(lambda request: 0)
+    endpoint = Endpoint(lambda *_: 0, RequestOptions)
     assert [call(services, endpoint)["server"]["seq"] for _ in range(3)] == [1, 2, 3]
 
 
 def test_endpoint_error_returns_500(services: SystemServices) -> None:
-    def fail(request: Request) -> Any:
+    def fail(options, requester) -> Any:
         raise EndpointError("invalid sorting option: zz")
 
-    response = call(services, Endpoint(fail))
+    response = call(services, Endpoint(fail, RequestOptions))
     assert list(response) == ["server", "data", "error"]
     assert response["error"] == {"code": 500, "description": "invalid sorting option: zz"}
 
 
 def test_malformed_request_returns_400(services: SystemServices) -> None:
-    response = call(services, Endpoint(lambda request: 0), b"{")
+    response = call(services, Endpoint(lambda *_: 0, RequestOptions), b"{")
     assert list(response) == ["server", "error"]
     assert response["error"] == {"code": 400, "description": "unexpected end of JSON input"}
 
 
 def test_filtered_request_gets_no_response(services: SystemServices) -> None:
-    assert call(services, Endpoint(lambda request: 0), b'{"server_name":"other"}') is None
+    assert call(services, Endpoint(lambda *_: 0, RequestOptions), b'{"server_name":"other"}') is None
 
 
 def test_handler_can_suppress_response(services: SystemServices) -> None:
-    assert call(services, Endpoint(lambda request: None)) is None
-    assert call(services, Endpoint(lambda request: None, wrapper="")) is None
+    assert call(services, Endpoint(lambda *_: None, RequestOptions)) is None
+    assert call(services, Endpoint(lambda *_: None, RequestOptions, wrapper="")) is None
 
 
 def test_bare_endpoint_skips_filters_and_envelope(services: SystemServices) -> None:
-    assert call(services, Endpoint(lambda request: {"id": "NID"}, wrapper=""), b'{"server_name":"other"}') == {
-        "id": "NID"
-    }
+    assert call(
+        services, Endpoint(lambda *_: {"id": "NID"}, RequestOptions, wrapper=""), b'{"server_name":"other"}'
+    ) == {"id": "NID"}
 
 
 def test_handler_receives_options_and_requester(services: SystemServices) -> None:
-    def echo(request: Request) -> Any:
-        return [request.options, request.requester.account, request.requester.is_trusted]
+    def echo(options, requester) -> Any:
+        return [options, requester.account, requester.is_trusted]
 
-    endpoint = Endpoint(echo, field_types={"limit": "int"})
+    endpoint = Endpoint(echo, ConnzOptions)
     response = call(services, endpoint, b'{"limit":3,"host":"127"}', Requester(account="APP", is_trusted=True))
     assert response["data"] == [{"limit": 3, "host": "127"}, "APP", True]
 
 
 def test_done_response_has_no_data(services: SystemServices) -> None:
-    assert list(call(services, Endpoint(lambda request: DONE))) == ["server"]
+    assert list(call(services, Endpoint(lambda *_: DONE, RequestOptions))) == ["server"]
 
 
 def test_body_is_ignored_without_reads_body(services: SystemServices) -> None:
-    endpoint = Endpoint(lambda request: request.options, reads_body=False)
+    endpoint = Endpoint(lambda options, _: options, RequestOptions, reads_body=False)
     assert call(services, endpoint, b'{"server_name":"other"')["data"] == {}
 
 
 @pytest.mark.parametrize("body", [b"", b"{", b"[]", b'{"cid":"a"}'])
 def test_invalid_required_body_gets_no_response(services: SystemServices, body: bytes) -> None:
-    endpoint = Endpoint(lambda request: DONE, field_types={"cid": "uint64"}, needs_body=True)
+    endpoint = Endpoint(lambda *_: DONE, CidOptions, needs_body=True)
     assert call(services, endpoint, body) is None
 
 

@@ -1,7 +1,7 @@
 //! Opens and closes MQTT connections.
 //!
 //! ```text
-//! CONNECT ── Event::Connect ── readmit ── MqttEvent::Requested ── start_mqtt_session ── CONNACK
+//! CONNECT ── Event::ConnectReceived ── readmit ── MqttEvent::SessionRequested ── start_mqtt_session ── CONNACK
 //! ```
 
 use super::publish::{check_message, too_large};
@@ -66,7 +66,7 @@ impl Engine {
         });
         let (cid, accept_info) = (conn.admission.cid, conn.accept_info.clone());
         conn.paused = true;
-        self.conns.emit(Event::Connect { cid, json: json.to_string().into_bytes().into(), accept_info });
+        self.conns.emit(Event::ConnectReceived { cid, json: json.to_string().into_bytes().into(), accept_info });
 
         let is_kept_forever = version == Version::V3 && !connect.clean_start;
         let request = SessionRequest {
@@ -103,7 +103,7 @@ impl Engine {
             handshake.is_requested = true;
             handshake.request.client_id.clone_from(&request.client_id);
         }
-        self.conns.emit(Event::Mqtt { cid, event: Box::new(MqttEvent::Requested { account, request }) });
+        self.conns.emit(Event::MqttStep { cid, event: Box::new(MqttEvent::SessionRequested { account, request }) });
     }
 
     /// Returns the mapped subject of a will, or `None` if the will is dropped.

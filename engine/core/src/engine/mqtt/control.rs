@@ -63,15 +63,14 @@ impl Engine {
         let is_received = subject::has_no_empty_token(subject)
             && self.publish_from_store(slot, Parts { subject, headers, payload }, reply, now_ns) > 0;
         if !is_received && !reply.is_empty() {
-            let (subject, header_bytes, body) = (reply.into(), NO_RESPONDERS.len(), NO_RESPONDERS.into());
-            self.conns.emit(Event::Deliver {
+            self.conns.emit(Event::Delivery {
                 tag,
                 account,
-                from: 0,
-                subject,
+                sender: 0,
+                subject: reply.into(),
                 reply: Box::default(),
-                header_bytes,
-                body,
+                headers: NO_RESPONDERS.into(),
+                payload: Box::default(),
             });
         }
         self.run_deferred();

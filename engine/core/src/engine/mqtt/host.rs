@@ -71,7 +71,7 @@ impl Host for SessionHost<'_> {
     }
 
     fn emit(&mut self, event: MqttEvent) {
-        self.engine.conns.emit(Event::Mqtt { cid: self.cid, event: Box::new(event) });
+        self.engine.conns.emit(Event::MqttStep { cid: self.cid, event: Box::new(event) });
     }
 
     fn report_drop(&mut self, what: &str) {

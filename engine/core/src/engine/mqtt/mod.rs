@@ -170,7 +170,7 @@ impl Engine {
             return self.mqtt.schedule(cid);
         }
         if is_closed && (!is_started || entry.session.has_ended()) {
-            let event = MqttEvent::Ended {
+            let event = MqttEvent::SessionEnded {
                 publishes_will: is_started && entry.will_subject.is_some(),
                 expiry_s: Some(entry.expiry_s).filter(|_| entry.is_expiry_changed),
                 failure: std::mem::take(&mut entry.failure),
@@ -178,7 +178,7 @@ impl Engine {
             let was_requested = entry.handshake.as_ref().is_none_or(|handshake| handshake.is_requested);
             self.mqtt.sessions.remove(&cid);
             if was_requested {
-                self.conns.emit(Event::Mqtt { cid, event: Box::new(event) });
+                self.conns.emit(Event::MqttStep { cid, event: Box::new(event) });
             }
         }
     }

@@ -72,8 +72,8 @@ impl Harness {
         let events = std::iter::from_fn(|| self.engine.events().pop());
         let traces: Vec<usize> = events
             .filter_map(|event| match event {
-                Event::MessageTrace { steps, .. } => {
-                    Some(steps.iter().filter(|step| matches!(step, TraceStep::Egress { .. })).count())
+                Event::MessageTraced { steps, .. } => {
+                    Some(steps.iter().filter(|step| matches!(step, TraceStep::EgressStep { .. })).count())
                 }
                 _ => None,
             })

@@ -81,9 +81,11 @@ impl Change {
             is_shared: accepted.filter.group().is_some(),
         };
         match self {
-            Self::Subscribe(_, filters) => MqttEvent::Subscribe(filters.iter().flatten().map(requested).collect()),
+            Self::Subscribe(_, filters) => {
+                MqttEvent::SubscribeReceived { subscriptions: filters.iter().flatten().map(requested).collect() }
+            }
             Self::Unsubscribe(_, filters) => {
-                MqttEvent::Unsubscribe(filters.iter().map(|filter| text(filter)).collect())
+                MqttEvent::UnsubscribeReceived { filters: filters.iter().map(|filter| text(filter)).collect() }
             }
         }
     }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::mqtt::headers::parse_number;
 use crate::mqtt::session::host::Host;
+use crate::protocol::error_codes::ErrorCode;
 
 /// The stream of QoS 1 and 2 messages.
 pub(super) const MESSAGES_STREAM: &str = "$MQTT_msgs";
@@ -86,7 +87,8 @@ impl PubAck {
         if !payload.starts_with(br#"{"stream":"#) {
             let json: Value = serde_json::from_slice(payload).unwrap_or_default();
             let field = |name| json.get("error").and_then(|error| error.get(name));
-            let is_temporary = field("code") == Some(&429.into()) || field("err_code") == Some(&10008.into());
+            let is_temporary = field("code") == Some(&429.into())
+                || field("err_code") == Some(&(ErrorCode::Unavailable as u16).into());
             let description = field("description").and_then(Value::as_str).filter(|_| !is_temporary);
             return description.map_or(Self::Ignored, |description| Self::Rejected(description.into()));
         }

@@ -339,14 +339,14 @@ impl<'a> Dispatcher<'a> {
             let request = Record { tag: 0, subject, reply, headers: &headers, payload };
             return self.router.admit_api_request(account, &request, self.events, message.now_ns);
         }
-        self.events.push(Event::Deliver {
+        self.events.push(Event::Delivery {
             tag,
             account,
-            from: message.from_cid,
+            sender: message.from_cid,
             subject: subject.into(),
             reply: reply.into(),
-            header_bytes: headers.len(),
-            body: [&headers, payload].concat().into(),
+            headers: (*headers).into(),
+            payload: payload.into(),
         });
     }
 }
@@ -522,7 +522,7 @@ fn trace_delivery(settings: &Settings, message: &Message<'_>, conn: &Conn, prefi
         _ => (plain, message.sizes.to_vec(), None, message.body),
     };
     let separator: &[u8] = if message.reply.is_empty() { b"" } else { b" " };
-    Event::Trace {
+    Event::ProtocolTrace {
         cid: conn.admission.cid,
         direction: Direction::Out,
         line: traced_line([start, message.reply, separator, &sizes].concat()),

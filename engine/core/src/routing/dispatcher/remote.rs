@@ -186,7 +186,7 @@ fn trace_forward(
         Some(_) => line.extend_from_slice(body.len().to_string().as_bytes()),
         None => line.extend_from_slice(message.sizes),
     }
-    Event::Trace {
+    Event::ProtocolTrace {
         cid: conn.admission.cid,
         direction: Direction::Out,
         line: traced_line(line),

@@ -3,7 +3,7 @@
 //! It uses the same mappings, match results and permissions as real delivery.
 
 use crate::accounts::Account;
-use crate::monitoring::Receiver;
+use crate::monitoring::{Receiver, ServiceRequest};
 use crate::protocol::{ConnKind, Message};
 use crate::routing::dispatcher::{delivered_subject, is_denied};
 use crate::routing::forwarding_rules::{can_forward, is_hop_allowed};
@@ -17,7 +17,7 @@ impl Matcher<'_> {
         subject: &[u8],
         match_id: u32,
         from_route: bool,
-    ) -> (Vec<Receiver>, Vec<(u32, Vec<u8>)>) {
+    ) -> (Vec<Receiver>, Vec<ServiceRequest>) {
         let from = self.conns.internal_slot();
         let Some(entry) = self.accounts.get(account) else { return Default::default() };
         let Some(matched) = entry.match_cache.get(match_id) else { return Default::default() };
@@ -35,7 +35,7 @@ impl Matcher<'_> {
             }
             let prefix = matched.peer_prefix(peer);
             let server = Receiver {
-                kind: peer.kind,
+                kind: peer.kind.public_name(),
                 cid: conn.admission.cid,
                 account,
                 subscription: if self.has_exact_interest(entry, subject, peer.conn) {
@@ -63,7 +63,7 @@ impl Matcher<'_> {
             matched.services.iter().filter_map(|&at| imported.imports.services.get(at as usize)).map(|service| {
                 let mut remote = Vec::new();
                 service.write_remote_subject(subject, &mut remote);
-                (service.spec.exporter, remote)
+                ServiceRequest { account: service.spec.exporter, subject: remote }
             })
         });
         (found, services.collect())
@@ -83,7 +83,7 @@ impl Matcher<'_> {
         let (conn, sub) = (self.conns.get(target.conn)?, self.subs.get(target.sub)?);
         let delivered = delivered_subject(matched, target, sub);
         Some(Receiver {
-            kind: conn.kind,
+            kind: conn.kind.public_name(),
             cid: conn.admission.cid,
             account: sub.account,
             subscription: sub.subject.to_vec(),

@@ -107,6 +107,14 @@ pub(super) fn parse_token(token: &[u8]) -> Result<Function<'_>, TransformError> 
     }
 }
 
+/// Returns the number in `$n` or `{{wildcard(n)}}`, or `None` for any other token.
+pub fn wildcard_reference(token: &[u8]) -> Option<i64> {
+    match parse_token(token) {
+        Ok(Function::Wildcard(index)) => Some(index),
+        _ => None,
+    }
+}
+
 /// Parses a decimal integer with an optional sign.
 fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
@@ -120,20 +128,19 @@ fn split_arguments(arguments: &[u8]) -> Vec<&[u8]> {
 }
 
 /// Finds `{{ name ( arguments ) }}` for a known function. The arguments extend to the last `)` that is followed by
-/// `}}`.
+/// `}}`. The first opening decides, because trying the later ones would take quadratic time.
 fn find_call(token: &[u8]) -> Option<(Name, &[u8])> {
-    NAMES.iter().find_map(|&(words, name)| {
-        let arguments = (0..token.len()).find_map(|start| {
+    let (name, rest) = NAMES.iter().find_map(|&(words, name)| {
+        memchr::memchr_iter(b'{', token).find_map(|start| {
             let rest = token.get(start..)?.strip_prefix(b"{{")?.trim_ascii_start();
-            let rest = strip_words(rest, words)?.trim_ascii_start().strip_prefix(b"(")?;
-            let arguments = (0..rest.len()).rev().find_map(|end| {
-                let (head, tail) = rest.split_at(end);
-                tail.strip_prefix(b")")?.trim_ascii_start().strip_prefix(b"}}").and(Some(head))
-            })?;
-            (!arguments.contains(&b'\n')).then_some(arguments)
-        })?;
-        Some((name, arguments))
-    })
+            Some((name, strip_words(rest, words)?.trim_ascii_start().strip_prefix(b"(")?))
+        })
+    })?;
+    let arguments = (0..rest.len()).rev().find_map(|end| {
+        let (head, tail) = rest.split_at(end);
+        tail.strip_prefix(b")")?.trim_ascii_start().strip_prefix(b"}}").and(Some(head))
+    })?;
+    (!arguments.contains(&b'\n')).then_some((name, arguments))
 }
 
 fn strip_words<'a>(text: &'a [u8], words: &[&str]) -> Option<&'a [u8]> {

@@ -13,6 +13,7 @@ mod transform;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
+pub use function::wildcard_reference;
 pub use transform::{Transform, TransformError};
 
 use crate::protocol::quote::quoted;

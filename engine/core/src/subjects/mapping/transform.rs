@@ -8,7 +8,10 @@
 use std::fmt;
 
 use super::function::{self, Cut, Function};
-use crate::subjects::subject::{self, TOKENS_MAX};
+use crate::subjects::subject;
+
+/// The most tokens that a source or a destination may have.
+const TOKENS_MAX: usize = 255;
 
 /// An invalid transform. Messages match nats-server's.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! Runs the clients against a cluster with random faults, then heals it and checks that all work gets done.
 
+use natsfleet_streams::api::{Query, QueryReply};
 use natsfleet_streams::raft::PeerId;
 use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::InboundKind;
 use natsfleet_streams::wal::FileError;
-use serde_json::Value;
 
 use super::clients::{Clients, Request};
 use super::node::{Node, Storage, GROUP};
@@ -232,7 +232,7 @@ impl Cluster {
             let leader = cluster.leader()?;
             let Some(spec) = consumers.get(leader.stream.total_consumers()) else { return Ok(()) };
             let wall_ns = leader.wall_ns(now_ns);
-            leader.update(now_ns, |stream, out| stream.submit_command(&spec.create_command(), 1, wall_ns, out));
+            leader.update(now_ns, |stream, out| stream.submit_command(spec.create_command(), 1, wall_ns, out));
             Err(format!("consumer {} does not exist", spec.name))
         })
     }
@@ -420,12 +420,12 @@ impl Cluster {
         self.clients.history.check_all_consumed()?;
         let (now_ns, removes_acked) = (self.now_ns, self.scenario.removes_acked());
         let leader = self.leader()?;
-        let infos = leader.stream.query(r#"{"consumers":{}}"#, leader.wall_ns(now_ns));
-        let infos = infos.map_err(|error| format!("the consumers cannot be listed: {error:?}"))?;
-        let infos: Value = serde_json::from_str(&infos).map_err(|error| error.to_string())?;
-        let has_work = |info: &&Value| info["num_pending"] != 0 || info["num_ack_pending"] != 0;
-        if let Some(info) = infos["consumers"].as_array().into_iter().flatten().find(has_work) {
-            return Err(format!("a consumer does not finish: {info}"));
+        let views = match leader.stream.query(Query::Consumers { names: None }, leader.wall_ns(now_ns)) {
+            Ok(QueryReply::Consumers(views)) => views,
+            other => return Err(format!("the consumers cannot be listed: {other:?}")),
+        };
+        if let Some(view) = views.iter().find(|view| view.num_pending != 0 || view.num_ack_pending != 0) {
+            return Err(format!("a consumer does not finish: {view:?}"));
         }
         match leader.stream.messages() {
             left if left > 0 && removes_acked => Err(format!("{left} messages remain after all acks")),

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::entry::EntryBuilder;
-use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::{
     CommittedEntry, GroupId, MultiRaft, Notice, PeerId, RaftConfig, RaftError, ReadTicket, Ready, Role, SnapshotChunk,

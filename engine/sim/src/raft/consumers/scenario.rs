@@ -1,5 +1,6 @@
 //! The stream, the consumers and the messages of one run.
 
+use natsfleet_streams::api::Command;
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::stream::{Retention, StreamConfig};
 use serde_json::json;
@@ -37,13 +38,14 @@ impl ConsumerSpec {
         self.subjects.is_empty() || self.subjects.contains(&(number % SUBJECTS))
     }
 
-    pub fn create_command(&self) -> String {
+    pub fn create_command(&self) -> Command {
         let filters: Vec<String> = self.subjects.iter().copied().map(subject_of).collect();
         let config = json!({
             "durable_name": self.name, "ack_policy": "explicit", "ack_wait": self.ack_wait_ns, "max_deliver": -1,
             "max_ack_pending": self.max_ack_pending, "max_waiting": 16, "filter_subjects": filters,
         });
-        json!({"create_consumer": {"name": self.name, "config": config}}).to_string()
+        let config = serde_json::from_value(config).expect("the configuration is valid");
+        Command::CreateConsumer { name: self.name.to_string(), config, created: String::new() }
     }
 }
 

@@ -50,7 +50,7 @@ fn invalid_message_rejects_whole_batch() {
     publish_in_batch(&mut harness, 1, &[]);
     harness.events();
     harness.advance(10_000_000_000);
-    assert_eq!(harness.events(), [json!({"what": "batch_abandoned", "batch": "b", "reason": "timeout"})]);
+    assert_eq!(harness.events(), [json!({"kind": "batch_abandoned", "batch": "b", "reason": "timeout"})]);
 }
 
 /// Publishes a batch message and returns the responses.

@@ -154,14 +154,14 @@ fn handles_every_ack_kind() {
     harness.ack(&sent[0], "+ACK");
     harness.run();
     assert_eq!(harness.counts(), [1, 4, 0, 1]);
-    assert_eq!(harness.events()[0]["what"], json!("acknowledged"));
+    assert_eq!(harness.events()[0]["kind"], json!("acknowledged"));
     harness.ack(&sent[1], "-NAK");
     harness.ack(&sent[2], r#"-NAK {"delay":1000000000}"#);
     harness.ack(&sent[3], "+TERM because");
     let redelivered = harness.fetch("1");
     assert_eq!((redelivered[0].3.as_str(), &redelivered[0].1[..15]), ("2", "$JS.ACK.S.c.2.2"));
     let events = harness.events();
-    assert_eq!((&events[0]["what"], &events[2]["what"]), (&json!("nak"), &json!("terminated")));
+    assert_eq!((&events[0]["kind"], &events[2]["kind"]), (&json!("nak"), &json!("terminated")));
     assert_eq!(events[2]["reason"], json!("because"));
     harness.ack(&redelivered[0], "");
     harness.advance(SECOND);
@@ -209,7 +209,7 @@ fn redelivers_until_max_deliver() {
     harness.advance(2 * SECOND);
     assert!(harness.sent().is_empty());
     let events = harness.events();
-    assert_eq!((events.len(), &events[0]["what"], &events[0]["deliveries"]), (1, &json!("max_deliver"), &json!(3)));
+    assert_eq!((events.len(), &events[0]["kind"], &events[0]["deliveries"]), (1, &json!("max_deliver"), &json!(3)));
     assert_eq!(harness.counts(), [0, 0, 1, 0]);
     harness.ack(&last[0], "");
     harness.run();
@@ -358,7 +358,7 @@ fn priority_groups_select_receiver() {
     assert_eq!(status(&pinned.fetch(r#"{"batch":1,"group":"g","id":"other"}"#)), "423 Nats-Pin-Id mismatch");
     let request = json!({"batch": 1, "group": "g", "id": id}).to_string();
     assert_eq!(payloads(&pinned.fetch(&request)), "3");
-    assert_eq!(pinned.command(json!({"unpin": {"name": "c", "group": "g"}})), Ok(json!({})));
+    assert_eq!(pinned.command(json!({"unpin": {"name": "c", "group": "g"}})), Ok(Value::Null));
     assert_eq!(pinned.sent()[0].0, "y");
     let wrong = pinned.command(json!({"unpin": {"name": "c", "group": "h"}}));
     assert_eq!(wrong.map_err(|error| error.err_code), Err(10160));
@@ -432,7 +432,7 @@ fn pull_is_dropped_when_inbox_is_gone() {
     harness.inject(InboundKind::InboxGone, "gone", "", &watch);
     assert_eq!((&harness.consumer_info()["num_waiting"], harness.events().len()), (&json!(0), 0));
     harness.advance(5 * SECOND);
-    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+    assert_eq!(harness.events(), [json!({"kind": "inactive", "consumer": "c"})]);
 }
 
 #[test]
@@ -440,7 +440,7 @@ fn inactive_consumer_is_reported() {
     let mut harness = Harness::new(json!({}));
     harness.consumer(json!({"inactive_threshold": 5 * SECOND}));
     harness.advance(5 * SECOND);
-    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+    assert_eq!(harness.events(), [json!({"kind": "inactive", "consumer": "c"})]);
 }
 
 #[test]
@@ -450,9 +450,9 @@ fn inactive_consumer_is_reported_again_after_a_second_at_the_earliest() {
     for _ in 0..10 {
         harness.advance(SECOND / 20);
     }
-    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+    assert_eq!(harness.events(), [json!({"kind": "inactive", "consumer": "c"})]);
     harness.advance(SECOND);
-    assert_eq!(harness.events(), [json!({"what": "inactive", "consumer": "c"})]);
+    assert_eq!(harness.events(), [json!({"kind": "inactive", "consumer": "c"})]);
 }
 
 #[derive(Debug, Clone)]
@@ -619,7 +619,7 @@ fn nak_delay_survives_backup() {
     harness.consumer(json!({"max_deliver": 2}));
     let sent = harness.fetch("2");
     harness.ack(&sent[1], "-NAK 10m");
-    let state = harness.query(json!({"states": {}}))["consumers"][0]["state"].take();
+    let state = harness.query(json!({"consumer_states": {}}))[0]["state"].take();
     harness.command(json!({"set_state": {"name": "c", "state": state}})).unwrap();
     assert_eq!([0, 599, 1].map(|seconds| harness.available_after(seconds)), ["1", "", "2"]);
 }
@@ -717,7 +717,7 @@ fn definitions_are_paged_and_direct_consumers_are_not_counted() {
     for (name, direct) in [("b", false), ("c", true), ("a", false), ("c", true)] {
         harness.command(json!({"create_consumer": {"name": name, "config": {"direct": direct}}})).unwrap();
     }
-    let page = harness.query(json!({"definitions": {"after": "a", "limit": 1}}))["consumers"].take();
+    let page = harness.query(json!({"consumer_definitions": {"after": "a", "limit": 1}}));
     assert_eq!((page.as_array().unwrap().len(), &page[0]["name"], &page[0]["config"]), (1, &json!("b"), &json!({})));
     for (name, count) in [("c", 2), ("a", 1)] {
         assert_eq!(harness.state()["consumer_count"], 2);
@@ -737,7 +737,7 @@ fn follower_releases_a_late_delivery_under_an_earlier_filter() {
     let config = json!({"ack_policy": "explicit", "ack_wait": 30 * SECOND, "filter_subject": "a.1"});
     for command in [json!({"create_consumer": {"name": "c", "config": config}}), json!({"delete_message": {"seq": 2}})]
     {
-        harness.stream.submit_command(&command.to_string(), 0, harness.now_ns, &mut harness.out);
+        harness.stream.submit_command(serde_json::from_value(command).unwrap(), 0, harness.now_ns, &mut harness.out);
     }
     assert_eq!(bodies(&harness.fetch("1")), ["m"]);
     harness.advance(SECOND);

@@ -70,7 +70,7 @@ fn info(origin: &mut Harness) -> Value {
 }
 
 fn has_event(harness: &mut Harness, what: &str) -> bool {
-    harness.events().iter().any(|event| event["what"] == what)
+    harness.events().iter().any(|event| event["kind"] == what)
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn rejected_letters_wait_until_the_target_accepts_them() {
         let backlog = info(&mut origin)["dead_letters"][0].take();
         assert!(backlog["error"].as_str().unwrap().contains(cause), "{backlog}");
         assert_eq!((&backlog["pending"], origin.seqs().len()), (&json!(pending), pending));
-        target.command(json!({"update": config(json!({}))})).unwrap();
+        target.command(json!({"update": {"config": config(json!({}))}})).unwrap();
         exchange(&mut origin, &mut target);
         assert_eq!(target.stored(), [(1, "1".into()), (2, "2".into())]);
         assert!(has_event(&mut origin, "dead_letters_resumed"));
@@ -153,7 +153,7 @@ fn rejected_letters_wait_until_the_target_accepts_them() {
 fn silent_target_is_reported_once() {
     let mut origin = origin("limits", &["1"]);
     (0..60).for_each(|_| origin.advance(SECOND));
-    assert_eq!(origin.events().iter().filter(|event| event["what"] == "dead_letters_stuck").count(), 1);
+    assert_eq!(origin.events().iter().filter(|event| event["kind"] == "dead_letters_stuck").count(), 1);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn backup_lists_waiting_letters_as_unacknowledged() {
     respond(&mut saved, 1, "+TERM");
     respond(&mut saved, 2, "+ACK");
     saved.run();
-    let state = saved.query(json!({"states": {}}))["consumers"][0]["state"].take();
+    let state = saved.query(json!({"consumer_states": {}}))[0]["state"].take();
     let (mut restored, mut target) = (origin("limits", &["1", "2"]), start("D", json!({})));
     restored.command(json!({"set_state": {"name": "c", "state": state}})).unwrap();
     exchange(&mut restored, &mut target);

@@ -108,7 +108,7 @@ impl Harness {
     }
 
     fn events(&mut self) -> Vec<Value> {
-        self.out.events.drain(..).map(|event| serde_json::from_str(&event).unwrap()).collect()
+        self.out.events.drain(..).map(|event| json!(event)).collect()
     }
 
     /// Publishes with headers such as `Nats-Msg-Id: 1` and returns the PubAck.
@@ -142,15 +142,20 @@ impl Harness {
 
     fn command(&mut self, command: Value) -> Result<Value, ApiError> {
         self.request_id += 1;
-        self.stream.submit_command(&command.to_string(), self.request_id, self.now_ns, &mut self.out);
+        self.stream.submit_command(
+            serde_json::from_value(command).unwrap(),
+            self.request_id,
+            self.now_ns,
+            &mut self.out,
+        );
         self.run();
         let (request_id, response) = self.out.responses.pop().unwrap();
         assert_eq!(request_id, self.request_id);
-        response.map(|response| serde_json::from_str(&response).unwrap())
+        response.map(|reply| json!(reply))
     }
 
     fn query(&mut self, query: Value) -> Value {
-        serde_json::from_str(&self.stream.query(&query.to_string(), self.now_ns).unwrap()).unwrap()
+        json!(self.stream.query(serde_json::from_value(query).unwrap(), self.now_ns).unwrap())
     }
 
     fn state(&mut self) -> Value {
@@ -362,7 +367,7 @@ fn rollup_and_purge_remove_selected_messages() {
 fn deleted_messages_leave_gaps() {
     let mut harness = Harness::new(json!({}));
     (1..=4).for_each(|_| drop(harness.publish("a.1", "x")));
-    assert_eq!(harness.command(json!({"delete_message": {"seq": 2}})), Ok(json!({"success": true})));
+    assert_eq!(harness.command(json!({"delete_message": {"seq": 2}})), Ok(Value::Null));
     let again = harness.command(json!({"delete_message": {"seq": 2, "no_erase": true}}));
     assert_eq!(again, Err(ApiError { code: 400, err_code: 10_043, description: "sequence 2 not found".into() }));
     let beyond = harness.command(json!({"delete_message": {"seq": 5}}));
@@ -382,7 +387,7 @@ fn subjects_are_transformed_and_messages_republished() {
     let origin = "Nats-Stream: S\r\nNats-Subject: b.1\r\nNats-Sequence: 1\r\nNats-Time-Stamp: 1970-01-01T00:00:01Z\r\n";
     let headers = format!("NATS/1.0\r\n{origin}Nats-Last-Sequence: 0\r\nNats-Msg-Size: 5\r\n\r\n");
     assert_eq!(sent[0], ("again.b.1".into(), String::new(), headers, String::new()));
-    assert_eq!(harness.query(json!({"message": {"last_by_subj": "b.*"}}))["message"]["data"], json!("aGVsbG8="));
+    assert_eq!(harness.query(json!({"message": {"last_by_subj": "b.*"}}))["data"], json!("aGVsbG8="));
 }
 
 #[test]

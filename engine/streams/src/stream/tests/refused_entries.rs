@@ -4,9 +4,9 @@ use serde_json::json;
 
 use super::{config, setup, Harness, SECOND};
 use crate::entry::{push_record, EntryBuilder, RecordKind};
-use crate::error_codes::ErrorCode;
 use crate::store::MemoryBlocks;
 use crate::stream::{decode_messages, Effects, InboundKind, Stream};
+use natsfleet_core::protocol::error_codes::ErrorCode;
 
 impl Harness {
     fn with_jobs(count: usize, consumer: serde_json::Value) -> Self {

@@ -8,13 +8,13 @@ use crate::formats::Format;
 use crate::stream::InboundKind;
 
 fn info(harness: &mut Harness) -> Value {
-    harness.query(json!({"copies": {}}))["copies"][0].take()
+    harness.query(json!({"sources": {}}))[0].take()
 }
 
 fn attach(harness: &mut Harness) {
     let key = info(harness)["key"].take();
     let follow = json!({"key": key, "deliver": "$JS.M.x", "identity": "i", "label": "O", "takes_acks": true});
-    harness.command(json!({"follow": follow})).unwrap();
+    harness.command(json!({"attach_source": follow})).unwrap();
 }
 
 fn receive(harness: &mut Harness, reply: &str, headers: &str, payload: &str) {
@@ -46,13 +46,13 @@ fn mirror_keeps_sequences_and_timestamps() {
     send(&mut harness, 7, 2, "seven");
     send(&mut harness, 9, 4, "nine");
     send(&mut harness, 10, 5, "ten");
-    assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
+    assert_eq!(harness.events(), [json!({"kind": "gap"})]);
     attach(&mut harness);
     send(&mut harness, 7, 1, "seven");
     send(&mut harness, 8, 2, "eight");
     assert_eq!(harness.stored(), [(3, "three".into()), (7, "seven".into()), (8, "eight".into())]);
     assert_eq!(harness.state()["first_ts"], json!("1970-01-01T00:00:00.00000003Z"));
-    assert_eq!(harness.query(json!({"copies": {}}))["copies"][0]["seq"], json!(8));
+    assert_eq!(harness.query(json!({"sources": {}}))[0]["seq"], json!(8));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn recreated_consumer_is_reported_as_gap() {
     send(&mut harness, 7, 2, "seven");
     assert!(harness.events().is_empty());
     send(&mut harness, 3, 1, "three");
-    assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
+    assert_eq!(harness.events(), [json!({"kind": "gap"})]);
 }
 
 #[test]
@@ -74,11 +74,11 @@ fn repeated_message_needs_no_space_and_a_reused_sequence_is_reported() {
     send(&mut harness, 7, 2, "seven");
     attach(&mut harness);
     let repeated = InboundMessage { subject: b"$JS.M.x", reply: b"$JS.ACK.O.h.1.3.1.30.1@s", ..Default::default() };
-    let full = crate::error_codes::ErrorCode::StoreFailed.into();
+    let full = natsfleet_core::protocol::error_codes::ErrorCode::StoreFailed.into();
     harness.stream.reject_sourced(&repeated, &full, harness.now_ns, &mut harness.out);
     receive(&mut harness, "$JS.ACK.O.h.1.4.2.71.5@s", "", "four");
     harness.run();
-    assert_eq!(harness.events(), [json!({"what": "origin_lost_tail", "source": 0, "stream_seq": 3})]);
+    assert_eq!(harness.events(), [json!({"kind": "origin_lost_tail", "stream_seq": 3})]);
     let info = info(&mut harness);
     assert_eq!((&info["lag"], &info["error"], harness.stored().len()), (&json!(6), &Value::Null, 2));
 }
@@ -92,7 +92,7 @@ fn sourced_message_has_source_header() {
     send(&mut harness, 4, 1, "four");
     request_flow_control(&mut harness);
     assert_eq!(harness.sent().last().unwrap().0, "$JS.FC.O.h.1234");
-    let message = harness.query(json!({"message": {"seq": 2}}))["message"].take();
+    let message = harness.query(json!({"message": {"seq": 2}}));
     assert_eq!(message["subject"], json!("t.4"));
     assert_eq!(harness.headers(2), "NATS/1.0\r\nNats-Stream-Source: O 4 s.> t.> s.4 i\r\n\r\n");
 }
@@ -159,7 +159,7 @@ fn lost_proposal_is_reported_as_gap() {
     harness.out.propose.clear();
     send(&mut harness, 2, 2, "two");
     assert!(harness.seqs().is_empty());
-    assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
+    assert_eq!(harness.events(), [json!({"kind": "gap"})]);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn counter_copied_by_format_1_is_not_counted_twice() {
 fn source_is_found_by_its_configuration_in_any_encoding() {
     let sources = ["A", "B"].map(|api| json!({"name": "O", "external": {"api": api, "deliver": ""}}));
     let mut harness = Harness::new(json!({"sources": sources}));
-    let mut find = |like: Value| harness.query(json!({"copies": {"like": like}}))["copies"].take();
+    let mut find = |like: Value| harness.query(json!({"sources": {"like": like}}));
     let found = find(json!({"external": {"deliver": "", "api": "B"}, "name": "O"}));
     assert_eq!((&found[0]["config"], &found[1]), (&sources[1], &Value::Null));
     assert_eq!(find(json!({"name": "O"})), json!([]));
@@ -190,7 +190,7 @@ fn blocked_source_continues_after_an_update_moves_it() {
     harness.run();
     let mut config = serde_json::to_value(harness.stream.config()).unwrap();
     config["sources"] = json!([{"name": "N"}, {"name": "O"}]);
-    harness.command(json!({"update": config})).unwrap();
+    harness.command(json!({"update": {"config": config}})).unwrap();
     deliver(&mut harness, 6, "", "6");
     for stored in [[3, 4], [5, 6]] {
         harness.command(json!({"purge": {}})).unwrap();

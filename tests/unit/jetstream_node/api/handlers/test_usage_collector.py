@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from unittest.mock import patch
 
-from services.jetstream_node.api.handlers import usage_collector
-from services.jetstream_node.storage.summaries import LedTotals
 from tests.unit.jetstream_node.api.serving.test_dispatcher import ALLOWED, open_api
 
 
@@ -19,5 +17,5 @@ async def test_engine_and_registry_agree_on_the_checksum(tmp_path: Path) -> None
         with patch.object(api.core.rpc, "call_leaders", side_effect=AssertionError("visited each stream")):
             assert (await api.request("INFO"))["consumers"] == 2
         # An earlier release reports no totals.
-        with patch.object(usage_collector, "read_led_totals", return_value=LedTotals()):
+        with patch.object(api.core.store, "led_totals", return_value=[]):
             assert (await api.request("INFO"))["consumers"] == 2

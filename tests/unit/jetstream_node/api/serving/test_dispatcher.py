@@ -13,11 +13,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from services.jetstream_node.api.serving.dispatcher import list_api_filters
+from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.lifecycle import JetStreamNode
 from services.jetstream_node.resources import open_resources
 from services.jetstream_node.role_exit import RoleExit
-from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account
@@ -30,6 +29,7 @@ from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import overlap
 from services.shared.telemetry.log import Logger
+from services.shared.wire.go_json.decoding import from_json
 from tests.kit.eventually import eventually
 
 ALLOWED = AccountJetStream()

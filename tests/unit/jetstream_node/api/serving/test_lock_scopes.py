@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
-from services.jetstream_node.api.serving.lock_scopes import LockScopes
-from services.jetstream_node.api.serving.locks import WHOLE_STREAM
+from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
+from services.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes
 from services.jetstream_node.streams.registry import Account
 from services.shared.engine.events import Delivery
 
@@ -14,9 +14,9 @@ def test_scope_is_the_consumer_if_there_is_one() -> None:
     scopes, account = LockScopes(), Account("A", 1, is_system=False, limits=None)
 
     def choose(subject: str, body: bytes) -> str:
-        matched = ApiDispatcher({}, standalone=True).find(subject.split("."))
+        matched = ApiDispatcher(ENDPOINTS).find(subject.split("."))
         assert matched is not None
-        return scopes.choose(ApiCall(account, *matched, Delivery(0, 0, 0, subject.encode(), b"", 0, body)))
+        return scopes.choose(ApiCall(account, *matched, Delivery(0, 0, 0, subject.encode(), b"", b"", body)))
 
     assert choose("CONSUMER.CREATE.S.C", b'{"config":{"name":"D"}}') == "C"
     assert choose("CONSUMER.CREATE.S", b'{"config":{"NAME":"C"}}') == "C"

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from services.router.monitoring.pages.accountz import account_detail, accountz
 from services.router.monitoring.pages.accstatz import accstatz
-from services.router.monitoring.pages.healthz import healthz
-from services.router.monitoring.pages.standalone import gatewayz, jsz, leafz, routez
+from services.router.monitoring.pages.gatewayz import Gatewayz
+from services.router.monitoring.pages.leafz import Leafz
+from services.router.monitoring.pages.process import DisabledJsz
+from services.router.monitoring.pages.routez import Routez
 from services.router.monitoring.pages.subsz import subsz, sum_stats
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
 from services.shared.engine.views import AccountView, SublistStats, SubscriptionView, Traffic
+from services.shared.system.healthz import HealthzOptions, build_healthz, check_listeners, check_options
+from services.shared.wire.times import rfc3339
 from tests.kit.json_shape import differences
+from tests.kit.json_values import as_json, returning_json
 from tests.kit.recorded_pages import load_recorded_page
 
 NOW = 1_700_000_000_000_000_001
@@ -25,14 +28,14 @@ VIEW = AccountView(1, 1, Traffic(21, 705, 20, 1929), 2, LOOKUPS)
 
 
 def test_subsz_matches_recording() -> None:
-    response = subsz(LOOKUPS, server_id=SERVER_ID, now_ns=NOW, offset=0, limit=1024)
+    response = returning_json(subsz)(LOOKUPS, server_id=SERVER_ID, now_ns=NOW, offset=0, limit=1024)
     assert differences(response, load_recorded_page("subsz-single")) == []
     assert (response["cache_hit_rate"], response["avg_fanout"]) == (12 / 46, 0.8)
 
 
 def test_subsz_detail_matches_recording() -> None:
     page = [SubscriptionView(3, 0, b"$SYS.REQ.ACCOUNT.PING.CONNZ", b"", b"1", 0, 0)] * 3
-    response = subsz(
+    response = returning_json(subsz)(
         LOOKUPS,
         server_id=SERVER_ID,
         now_ns=NOW,
@@ -46,7 +49,9 @@ def test_subsz_detail_matches_recording() -> None:
 
 
 def test_whole_ratios_are_integers() -> None:
-    response = subsz(SublistStats(cached=4, fanout_total=8), server_id=SERVER_ID, now_ns=NOW, offset=0, limit=1)
+    response = returning_json(subsz)(
+        SublistStats(cached=4, fanout_total=8), server_id=SERVER_ID, now_ns=NOW, offset=0, limit=1
+    )
     assert isinstance(response["avg_fanout"], int) and isinstance(response["cache_hit_rate"], int)
 
 
@@ -56,9 +61,9 @@ def test_sublist_stats_are_summed() -> None:
 
 
 def test_accountz_matches_recording() -> None:
-    response = accountz(server_id=SERVER_ID, now_ns=NOW, system_account="$SYS", names=["$G", "$SYS"])
+    response = returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="$SYS", names=["$G", "$SYS"])
     assert differences(response, load_recorded_page("accountz-single")) == []
-    assert "system_account" not in accountz(server_id=SERVER_ID, now_ns=NOW, system_account="")
+    assert "system_account" not in returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="")
 
 
 def test_account_detail_matches_recording() -> None:
@@ -75,10 +80,10 @@ def test_account_detail_matches_recording() -> None:
         stream_exports=(StreamExport(subject="pub.>"),),
         service_exports=(ServiceExport(subject="svc.req"),),
     )
-    detail = account_detail(
+    detail = returning_json(account_detail)(
         VIEW, system_account="SYS", updated_ns=NOW, now_ns=NOW, options=options, tracked={}, requests=()
     )
-    response = accountz(server_id=SERVER_ID, now_ns=NOW, system_account="SYS", detail=detail)
+    response = returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="SYS", detail=detail)
     ignored = ("account_detail.imports?",)
     assert differences(response, load_recorded_page("accountz-full-APP"), ignore=ignored) == []
     assert detail["mappings"] == load_recorded_page("accountz-full-APP")["account_detail"]["mappings"]
@@ -92,7 +97,7 @@ def test_mapping_weights_accumulate_per_cluster() -> None:
     )
     mappings = (SubjectMapping(source="s", destinations=destinations),)
     options = AccountOptions(name="A", mappings=mappings)
-    detail = account_detail(
+    detail = returning_json(account_detail)(
         VIEW, system_account="", updated_ns=NOW, now_ns=NOW, options=options, tracked={}, requests=()
     )
     weights = {entry["subject"]: entry["weight"] for entry in detail["mappings"]["s"]}
@@ -106,7 +111,7 @@ def test_account_detail_lists_exports_and_imports() -> None:
         stream_imports=(StreamImport(account="B", subject="p.*.*", to="l.$2.$1"),),
         service_imports=(ServiceImport(account="B", subject="q", to="r", share=True),),
     )
-    detail = account_detail(
+    detail = returning_json(account_detail)(
         VIEW, system_account="", updated_ns=NOW, now_ns=NOW, options=options, tracked={}, requests=()
     )
     assert detail["exports"] == [
@@ -121,9 +126,9 @@ def test_account_detail_lists_exports_and_imports() -> None:
 def test_accstatz_matches_recording() -> None:
     unused = AccountView(0, 0, Traffic(0, 0, 0, 0), 0, SublistStats())
     accounts = [("$SYS", unused, 0), ("$G", VIEW, 0)]
-    response = accstatz(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=True)
+    response = returning_json(accstatz)(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=True)
     assert differences(response, load_recorded_page("accstatz-single-unused")) == []
-    used = accstatz(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=False)["account_statz"]
+    used = returning_json(accstatz)(accounts, label=str, server_id=SERVER_ID, now_ns=NOW, unused=False)["account_statz"]
     assert [account["acc"] for account in used] == ["$G"]
     assert (used[0]["sent"]["msgs"], used[0]["received"]["msgs"]) == (20, 21)
 
@@ -131,14 +136,20 @@ def test_accstatz_matches_recording() -> None:
 @pytest.mark.parametrize(
     ("name", "response"),
     [
-        ("routez-single", routez(server_id=SERVER_ID, server_name="n1", now_ns=NOW)),
-        ("gatewayz-single", gatewayz(server_id=SERVER_ID, now_ns=NOW)),
-        ("leafz-single", leafz(server_id=SERVER_ID, now_ns=NOW)),
-        ("jsz-gw-disabled", jsz(server_id=SERVER_ID, now_ns=NOW)),
+        ("routez-single", Routez(server_id=SERVER_ID, server_name="n1", now=rfc3339(NOW), num_routes=0, routes=[])),
+        ("gatewayz-single", Gatewayz(server_id=SERVER_ID, now=rfc3339(NOW), outbound_gateways={}, inbound_gateways={})),
+        ("leafz-single", Leafz(server_id=SERVER_ID, now=rfc3339(NOW), leafnodes=0, leafs=[])),
+        ("jsz-gw-disabled", DisabledJsz(server_id=SERVER_ID, now=rfc3339(NOW))),
     ],
 )
-def test_standalone_responses_match_recordings(name: str, response: dict[str, Any]) -> None:
-    assert differences(response, load_recorded_page(name)) == []
+def test_standalone_responses_match_recordings(name: str, response: object) -> None:
+    assert differences(as_json(response), load_recorded_page(name)) == []
+
+
+def healthz(options, *, closed):
+    options = HealthzOptions(**options)
+    fault = check_options(options) or check_listeners(closed)
+    return as_json(build_healthz(options, [fault] if fault else []))
 
 
 def test_healthy_without_jetstream() -> None:

@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.metadata import client_from_accept, decode_metadata, pending_metadata
 from services.router.monitoring.pages.connz import (
     Clock,
+    ConnzOptions,
     Page,
     Row,
     closed_row,
@@ -27,6 +29,7 @@ from services.shared.engine.views import ConnectionView, SubscriptionView, Traff
 from services.shared.system.requests import EndpointError
 from services.shared.wire.close_reasons import CloseReason
 from tests.kit.json_shape import differences
+from tests.kit.json_values import returning_json
 from tests.kit.recorded_pages import load_recorded_page
 
 SECOND = 1_000_000_000
@@ -53,7 +56,7 @@ def view(cid: int = 5, **overrides: Any) -> ConnectionView:
     plain = ConnectionView(
         cid, 0, Traffic(21, 705, 21, 1929), 0, 5, 0, 66 * SECOND + 7, 66 * SECOND + 20_000_000, 331_000, metadata, None
     )
-    return plain._replace(**overrides)
+    return replace(plain, **overrides)
 
 
 def row(cid: int = 5, **overrides: Any) -> Row:
@@ -78,7 +81,7 @@ def closed(cid: int = 11, *, reason: CloseReason = CloseReason.CLIENT_CLOSED, **
 
 
 def select_all(options: dict[str, Any], rows: Sequence[Row], *, account: int | None = None) -> Page:
-    return select(options, rows, clock=CLOCK, account=account, matching_subscribers=lambda rows: set())
+    return select(ConnzOptions(**options), rows, clock=CLOCK, account=account, matching_subscribers=lambda rows: set())
 
 
 def page(options: dict[str, Any], rows: Sequence[Row], subs: Sequence[SubscriptionView] = ()) -> dict[str, Any]:
@@ -87,8 +90,13 @@ def page(options: dict[str, Any], rows: Sequence[Row], subs: Sequence[Subscripti
     for sub in subs:
         by_cid.setdefault(sub.cid, []).append(sub)
     rendered = {cid: render_subscriptions(subscriptions, detailed=detailed) for cid, subscriptions in by_cid.items()}
-    return connz(
-        select_all(options, rows), options, server_id=SERVER_ID, clock=CLOCK, subscriptions=rendered, certificates={}
+    return returning_json(connz)(
+        select_all(options, rows),
+        ConnzOptions(**options),
+        server_id=SERVER_ID,
+        clock=CLOCK,
+        subscriptions=rendered,
+        certificates={},
     )
 
 
@@ -194,7 +202,7 @@ def test_sort_by_reason() -> None:
 )
 def test_invalid_options_are_rejected(options: dict[str, Any], text: str) -> None:
     with pytest.raises(EndpointError) as error:
-        validate_options(options)
+        validate_options(ConnzOptions(**options))
     assert str(error.value) == text
 
 
@@ -216,7 +224,7 @@ def test_total_respects_account_filter() -> None:
 def test_subject_filter_selects_subscribers() -> None:
     rows = [row(1), row(2)]
     options = {"filter_subject": "a"}
-    selected = select(options, rows, clock=CLOCK, account=0, matching_subscribers=lambda rows: {2})
+    selected = select(ConnzOptions(**options), rows, clock=CLOCK, account=0, matching_subscribers=lambda rows: {2})
     assert ([row.view.cid for row in selected.rows], selected.total) == ([2], 2)
 
 
@@ -227,5 +235,5 @@ def test_invalid_page_bounds_use_defaults(options: dict[str, Any]) -> None:
 
 
 def test_unknown_account_returns_empty_response() -> None:
-    rendered = unknown_account({"limit": 5}, now_ns=CLOCK.wall_ns)
+    rendered = returning_json(unknown_account)(ConnzOptions(limit=5), now_ns=CLOCK.wall_ns)
     assert (rendered["server_id"], rendered["connections"], rendered["limit"]) == ("", None, 5)

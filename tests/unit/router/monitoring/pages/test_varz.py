@@ -6,36 +6,21 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from services.router.monitoring.pages.varz import ActiveConfig, ResourceUsage, statsz, varz
+from services.router.monitoring.pages.listeners import ActiveConfig
+from services.router.monitoring.pages.varz import ResourceUsage, statsz, varz
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.engine.views import CountsByKind, Totals, Traffic
 from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from tests.kit.json_shape import differences
+from tests.kit.json_values import returning_json
 from tests.kit.recorded_pages import load_recorded_page
 
 SECOND = 1_000_000_000
 START = 1_700_000_000 * SECOND
 USAGE = ResourceUsage(memory_bytes=17_000_000, cpu_percent=0.5, cores=2, usable_cores=2)
-KINDS = ("clients", "routes", "gateways", "leafs")
-TOTALS = {
-    "in_msgs": 21,
-    "in_bytes": 705,
-    "out_msgs": 21,
-    "out_bytes": 1929,
-    "slow_consumers": 0,
-    "stale_connections": 0,
-    "subscriptions": 75,
-    "connections": 1,
-    "total_connections": 2,
-    "stuck_bytes": 0,
-    "stalled": 0,
-    "routed_in_msgs": 0,
-    "routed_in_bytes": 0,
-    "routed_out_msgs": 0,
-    "routed_out_bytes": 0,
-    **{f"{name}_{kind}": 0 for name in ("slow_consumers", "stale_connections") for kind in KINDS},
-}
+TOTALS = Totals(traffic=Traffic(21, 705, 21, 1929), subs=75, conns=1, total_conns=2)
 CONFIG = ActiveConfig(
     identity=Identity(server_id="N" + "A" * 55, server_name="full1", xkey="X"),
     options=Options(
@@ -60,9 +45,9 @@ CONFIG = ActiveConfig(
 )
 
 
-def page(config: ActiveConfig = CONFIG, **totals: int) -> dict[str, Any]:
-    return varz(
-        config, USAGE, now_ns=START + 38 * SECOND, totals={**TOTALS, **totals}, http_requests={"/varz": 1, "/": 2}
+def page(config: ActiveConfig = CONFIG, **totals: Any) -> dict[str, Any]:
+    return returning_json(varz)(
+        config, USAGE, now_ns=START + 38 * SECOND, totals=replace(TOTALS, **totals), http_requests={"/varz": 1, "/": 2}
     )
 
 
@@ -114,7 +99,10 @@ def test_optional_tls_omits_tls_required() -> None:
 
 def test_slow_and_stale_connections_are_counted_by_kind() -> None:
     response = page(
-        slow_consumers=3, slow_consumers_clients=2, slow_consumers_routes=1, stale_connections_leafs=2, stalled=7
+        slow_consumers=3,
+        newly_slow=CountsByKind(clients=2, routes=1),
+        stale_connections=CountsByKind(leafnodes=2),
+        stalled=7,
     )
     assert response["slow_consumers"] == 3
     assert response["slow_consumer_stats"] == {"clients": 2, "routes": 1, "gateways": 0, "leafs": 0}
@@ -123,8 +111,8 @@ def test_slow_and_stale_connections_are_counted_by_kind() -> None:
 
 
 def test_statsz_omits_zero_error_counters() -> None:
-    def render_statsz(**totals: int) -> dict[str, Any]:
-        return statsz(CONFIG, USAGE, totals={**TOTALS, **totals}, active_accounts=2)
+    def render_statsz(**totals: Any) -> dict[str, Any]:
+        return returning_json(statsz)(CONFIG, USAGE, totals=replace(TOTALS, **totals), active_accounts=2)
 
     quiet = render_statsz()
     assert list(quiet) == [
@@ -144,7 +132,7 @@ def test_statsz_omits_zero_error_counters() -> None:
         "active_servers",
         "gomaxprocs",
     ]
-    degraded = render_statsz(slow_consumers=1, stale_connections=1, stalled=1)
+    degraded = render_statsz(slow_consumers=1, stale_connections=CountsByKind(clients=1), stalled=1)
     assert set(degraded) - set(quiet) == {
         "slow_consumer_stats",
         "stale_connections",
@@ -154,6 +142,6 @@ def test_statsz_omits_zero_error_counters() -> None:
 
 
 def test_client_traffic_excludes_routes() -> None:
-    response = page(routed_in_msgs=20, routed_in_bytes=700, routed_out_msgs=1, routed_out_bytes=29)
+    response = page(routed=Traffic(20, 700, 1, 29))
     assert (response["in_msgs"], response["in_client_msgs"], response["in_client_bytes"]) == (21, 1, 5)
     assert (response["out_msgs"], response["out_client_msgs"], response["out_client_bytes"]) == (21, 20, 1900)

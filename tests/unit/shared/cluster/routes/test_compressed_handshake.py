@@ -6,14 +6,8 @@ import json
 
 import pytest
 
-from services.shared.cluster.routes.handshake import (
-    Credentials,
-    Established,
-    Failed,
-    InboundHandshake,
-    OutboundHandshake,
-    StartCompression,
-)
+from services.shared.cluster.links.handshake import Credentials, StartCompression
+from services.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake
 from services.shared.cluster.routes.mesh import Mesh
 from tests.unit.shared.cluster.routes.factories import local_server
 

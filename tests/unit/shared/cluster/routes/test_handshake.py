@@ -6,15 +6,8 @@ import json
 
 import pytest
 
-from services.shared.cluster.routes.handshake import (
-    CheckPassword,
-    Credentials,
-    Established,
-    Failed,
-    InboundHandshake,
-    OutboundHandshake,
-    Step,
-)
+from services.shared.cluster.links.handshake import CheckPassword, Credentials
+from services.shared.cluster.routes.handshake import Established, Failed, InboundHandshake, OutboundHandshake, Step
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
 from services.shared.wire.close_reasons import CloseReason

@@ -1,0 +1,1 @@
+"""What all benchmarks share: servers, clients, credentials and CPU times."""

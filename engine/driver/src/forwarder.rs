@@ -1,0 +1,128 @@
+//! The control plane's handle to a forwarding thread.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::sync::atomic::Ordering;
+use std::sync::{mpsc, Arc};
+use std::thread::JoinHandle;
+
+use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::monitoring::Event;
+
+use crate::event_loop::shared::Shared;
+use crate::event_loop::EventLoop;
+use crate::sys::Waker;
+
+/// Matching recurses once per token, and a subject may have thousands.
+const STACK_BYTES: usize = 32 << 20;
+
+/// The forwarding thread has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoppedError;
+
+/// A forwarding thread.
+pub struct Forwarder {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Forwarder {
+    /// Starts the forwarding thread and `io_threads` I/O threads. `seed` must be unpredictable.
+    pub fn start(settings: Settings, seed: u64, io_threads: usize) -> io::Result<Self> {
+        let shared = Arc::new(Shared::new()?);
+        let mut event_loop = EventLoop::new(Engine::new(settings, seed), Arc::clone(&shared), io_threads)?;
+        let thread =
+            std::thread::Builder::new().name("nf-forward".into()).stack_size(STACK_BYTES).spawn(move || {
+                crate::sys::request_short_time_slice();
+                // A broken invariant must not leave clients hanging on a process that no longer forwards.
+                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| event_loop.run())).is_err() {
+                    std::process::abort();
+                }
+            })?;
+        Ok(Self { shared, thread: Some(thread) })
+    }
+
+    /// Allocates a client ID for a connection that the control plane accepts itself.
+    pub fn next_cid(&self) -> u64 {
+        self.shared.next_cid()
+    }
+
+    /// Skips client IDs, so that the routers of one node use disjoint ranges.
+    pub fn skip_cids(&self, count: u64) {
+        self.shared.skip_cids(count);
+    }
+
+    /// Returns the handle with which another thread wakes this one.
+    pub fn waker(&self) -> Arc<Waker> {
+        Arc::clone(&self.shared.wake_thread)
+    }
+
+    /// Returns a descriptor that is readable while events are pending.
+    pub fn events_fd(&self) -> RawFd {
+        self.shared.events_fd()
+    }
+
+    /// Takes up to `max` events.
+    pub fn events(&self, max: usize) -> Vec<Event> {
+        self.shared.events(max)
+    }
+
+    /// Returns the account's interest stamp as of the last published events, or 0 if unknown. Only the most recently
+    /// queried account is tracked.
+    pub fn interest_stamp(&self, account: u32) -> u64 {
+        self.shared.interest_stamp(account)
+    }
+
+    /// Returns the number of events dropped because the control plane was too slow.
+    pub fn dropped_events(&self) -> u64 {
+        self.shared.dropped_events()
+    }
+
+    /// Returns the number of events that the control plane has not taken yet.
+    pub fn pending_events(&self) -> usize {
+        self.shared.pending_events()
+    }
+
+    /// Queues a command to run on the forwarding thread between input batches.
+    pub fn submit(&self, command: impl FnOnce(&mut EventLoop) + Send + 'static) {
+        self.shared.submit(Box::new(command));
+    }
+
+    /// While `hold` is set, commands are queued without waking the thread, so that it runs them as one batch.
+    pub fn hold_commands(&self, hold: bool) {
+        self.shared.hold_commands(hold);
+    }
+
+    /// Runs `query` on the forwarding thread and waits for the result. All events that precede the result are published
+    /// before this returns.
+    pub fn call<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&mut EventLoop) -> T + Send + 'static,
+    ) -> Result<T, StoppedError> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.submit(move |event_loop| {
+            let result = query(event_loop);
+            event_loop.report_events();
+            // The caller is blocked on the receiver, so this fails only at process exit.
+            let _ = sender.send(result);
+        });
+        self.shared.announce_commands();
+        receiver.recv().map_err(|_| StoppedError)
+    }
+
+    /// Stops the thread and closes its sockets.
+    pub fn stop(&mut self) {
+        self.shared.hold_commands(false);
+        self.shared.stop.store(true, Ordering::Release);
+        self.shared.wake_thread.wake();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Forwarder {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -1,0 +1,133 @@
+//! The control plane's handle to the stream worker.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::RawFd;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use natsfleet_driver::Forwarder;
+use natsfleet_streams::api::{Command, Query};
+use natsfleet_streams::raft::PeerId;
+
+use crate::api_reads::AnsweredCounts;
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::exchange::{Exchange, Request};
+use crate::interface::{Operation, StreamEvent, TierUsage};
+use crate::replicas::led_usage::LedUsage;
+use crate::storage::stall::StallGauge;
+use crate::worker::{NodeConfig, StreamWorker};
+
+/// A handle to the streams of this process.
+pub struct Streams {
+    exchange: Arc<Exchange>,
+    events: Arc<EventQueue>,
+    peer_id: PeerId,
+    has_meta_group: bool,
+    groups: Vec<u32>,
+    api_counts: AnsweredCounts,
+    led_usage: LedUsage,
+    stall_gauge: StallGauge,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Streams {
+    /// Opens the WAL, starts the worker thread and attaches it to `forwarder`.
+    pub fn start(forwarder: &Forwarder, node: &NodeConfig) -> io::Result<Self> {
+        let exchange = Arc::new(Exchange::new(forwarder.waker(), node.pending_max.0, node.pending_max.1));
+        let events = Arc::new(EventQueue::new()?);
+        let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
+        let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
+        let groups = worker.local_groups()?.into_iter().collect();
+        let (api_counts, led_usage, stall_gauge) = (worker.api_counts(), worker.led_usage(), worker.stall_gauge());
+        let attached = Arc::clone(&exchange);
+        forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
+        let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
+            // Abort on panic rather than serve from inconsistent state.
+            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
+                std::process::abort();
+            }
+        })?;
+        Ok(Self {
+            exchange,
+            events,
+            peer_id,
+            has_meta_group,
+            groups,
+            api_counts,
+            led_usage,
+            stall_gauge,
+            thread: Some(thread),
+        })
+    }
+
+    /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
+    pub fn peer_id(&self) -> PeerId {
+        self.peer_id
+    }
+
+    /// Returns true if the WAL contained the meta group at startup.
+    pub fn has_meta_group(&self) -> bool {
+        self.has_meta_group
+    }
+
+    /// Returns the stream groups that had local data at startup.
+    pub fn groups(&self) -> &[u32] {
+        &self.groups
+    }
+
+    /// Returns how many counted API requests of each account the worker has answered since the last call.
+    pub fn take_api_counts(&self) -> BTreeMap<u32, u64> {
+        self.api_counts.take()
+    }
+
+    /// Returns the totals of an account's streams that this node leads. Does not wait for the worker.
+    pub fn led_totals(&self, account: u32) -> Vec<TierUsage> {
+        self.led_usage.totals(account)
+    }
+
+    /// Returns for how long a slow or hung disk has been delaying the worker. Does not wait for the worker.
+    pub fn stalled_ns(&self) -> u64 {
+        self.stall_gauge.stalled_ns()
+    }
+
+    /// Returns a descriptor that is readable while events are pending.
+    pub fn events_fd(&self) -> RawFd {
+        self.events.fd()
+    }
+
+    /// Takes up to `max` events.
+    pub fn events(&self, max: usize) -> Vec<StreamEvent> {
+        self.events.take(max)
+    }
+
+    /// Submits an operation. Its response is an event with this `id`.
+    pub fn operate(&self, operation: Operation, id: u64) {
+        self.exchange.submit(Request::Operation { operation, id });
+    }
+
+    /// Submits a command to a stream that this node leads.
+    pub fn command(&self, group: u32, command: Command, id: u64) {
+        self.exchange.submit(Request::Command { group, command, id });
+    }
+
+    /// Submits a query to a stream.
+    pub fn query(&self, group: u32, query: Query, id: u64) {
+        self.exchange.submit(Request::Query { group, query, id });
+    }
+
+    /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.
+    pub fn stop(&mut self) {
+        self.exchange.stop();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Streams {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

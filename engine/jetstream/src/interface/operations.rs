@@ -1,0 +1,250 @@
+//! The requests to the stream worker that concern its Raft groups, its files and its limits.
+
+use std::collections::BTreeMap;
+
+use natsfleet_streams::api::{Storage, StreamConfig, StreamSetup, StreamState};
+use natsfleet_streams::raft::PeerId;
+use natsfleet_streams::stream::{BatchLimits, InfoTemplate, NamedPeer};
+
+use super::{ArchiveChunk, EncryptionProgress, NodeStatus, RaftStatus, ReplicaProblem, StoredBytes, StreamCounts};
+use crate::storage::encryption::DataKey;
+
+/// A request to the stream worker. Accounts, groups and nodes are named by their IDs.
+#[derive(Debug)]
+pub enum Operation {
+    /// Opens a stream, or creates it with `config`. A `RoleChanged` event follows the reply.
+    OpenStream {
+        setup: Box<StreamSetup>,
+        config: Box<StreamConfig>,
+        placement: Placement,
+    },
+    /// Removes a stream and all its local data.
+    RemoveStream {
+        group: u32,
+    },
+    /// Quarantines the local replica of a stream if it holds messages. The caller must then remove the stream.
+    Quarantine {
+        group: u32,
+        reason: String,
+    },
+    /// Reads about `bytes` of the messages from `first` to `last`, in backup format.
+    Archive {
+        group: u32,
+        first: u64,
+        last: u64,
+        bytes: usize,
+    },
+    /// Stores messages from a backup. The reply is the number of bytes that were consumed as complete entries.
+    Restore {
+        group: u32,
+        entries: Vec<u8>,
+    },
+
+    /// Sets the nodes that are assigned to a stream. Recovery waits for all of them.
+    Assign {
+        group: u32,
+        nodes: Vec<u32>,
+    },
+    /// Sets the nodes that the operator has removed. Recovery does not wait for them.
+    SetRemoved {
+        nodes: Vec<u32>,
+    },
+    /// Changes the members of a group that this node leads. Change IDs start at 1 in each group, and repeating a change is
+    /// harmless. `MembershipChanged` reports its completion.
+    ChangeMembers {
+        group: u32,
+        change_id: u64,
+        nodes: Vec<u32>,
+    },
+    /// Transfers leadership to `node`, or to the most up-to-date follower if it is 0.
+    TransferLeadership {
+        group: u32,
+        node: u32,
+    },
+    /// Confirms with a quorum that this node still leads the group. A partitioned node can consider itself the leader after
+    /// the others have elected a new one.
+    ConfirmLeadership {
+        group: u32,
+    },
+    /// For `for_ns`, allows the group to recover as soon as `quorum` of its nodes respond.
+    Rescue {
+        group: u32,
+        quorum: usize,
+        for_ns: u64,
+    },
+
+    /// Bootstraps the meta group with this node as its only voter. Send `MetaStored` first if a meta state exists.
+    CreateMeta {},
+    /// Asks to join the meta group, which some of `nodes` host, and to receive its state.
+    JoinMeta {
+        nodes: Vec<u32>,
+    },
+    /// Drops this node's replica of the meta group.
+    LeaveMeta {},
+    /// Proposes a meta entry, which `MetaEntryCommitted` reports. The request gets no reply, but it fails if the entry may
+    /// never commit because this node is not the leader any more.
+    ProposeMeta {
+        data: Vec<u8>,
+    },
+    /// Reports that the control plane has persisted `state`, which covers the entries up to `index`. The first one starts
+    /// the replay of the entries in the WAL.
+    MetaStored {
+        index: u64,
+        state: Vec<u8>,
+    },
+    /// Sets the ID of the meta group. Raft packets with another ID are ignored.
+    SetMetaId {
+        meta_id: u64,
+    },
+
+    /// Sets the stored format in which leaders propose entries.
+    SetFormat {
+        version: u8,
+    },
+    /// Replaces the data keys. Files are rewritten with the last one, and the incident `reencrypted` reports the end.
+    SetKeys {
+        keys: Vec<DataKey>,
+    },
+    /// Sets an account's storage limits, or the server's if there is no `account`.
+    SetLimits {
+        account: Option<u32>,
+        limits: StorageLimits,
+    },
+    /// Sets the batch limits of the streams that this node leads.
+    SetBatchLimits {
+        limits: BatchLimits,
+    },
+    /// Limits the bytes in flight to all followers that are catching up. 0 means no limit.
+    SetCatchUpLimit {
+        max_bytes: usize,
+    },
+    /// Applies a memory budget. Without `streams_bytes`, only the reported size of memory streams is limited.
+    SetMemoryLimits {
+        streams_bytes: Option<u64>,
+        cache_bytes: usize,
+        uncommitted_bytes: usize,
+    },
+    /// Sets the sizes of streams by group, as their leaders have reported them. A stream without a size is removed.
+    SetRemoteUsage {
+        streams: BTreeMap<u32, Option<StreamUsage>>,
+    },
+    /// Waits until a stream that this node leads in an account with storage limits has changed size. The reply has the
+    /// sizes by group, and none for a stream that this node no longer reports.
+    AwaitUsage {},
+
+    /// Revokes all grants, and sets the fields of audit advisories and the limits on each account's waiting reads.
+    ConfigureReads {
+        server: String,
+        domain: String,
+        seed: u64,
+        info_limit: usize,
+        request_limit: usize,
+    },
+    GrantReads(Box<GrantReads>),
+    /// Revokes the grant for a consumer, or for the stream and all its consumers if `consumer` is empty.
+    RevokeReads {
+        account: u32,
+        stream: String,
+        consumer: String,
+    },
+
+    /// Gets this node's view of a group.
+    GroupStatus {
+        group: u32,
+    },
+    /// Gets this node's view of those `groups` that it is a member of.
+    GroupStatuses {
+        groups: Vec<u32>,
+    },
+    /// Gets the Raft state of every replica, and disk statistics.
+    Status {},
+    /// Lists the unhealthy replicas by group.
+    Inspect {},
+    /// Gets the progress of the rewrite after `SetKeys`.
+    EncryptionStatus {},
+    /// Gets the message, byte and consumer counts of each open stream, by group.
+    Counters {},
+    /// Gets the bytes in this node's replicas, by each account that has any.
+    LocalUsage {},
+    /// Gets the stored bytes of those `groups` that are open.
+    StreamSizes {
+        groups: Vec<u32>,
+    },
+    /// Gets the states of those `groups` that are open.
+    StreamStates {
+        groups: Vec<u32>,
+    },
+}
+
+/// The result of the operation with the same name. The others have none.
+#[derive(Debug)]
+pub enum OperationReply {
+    Done(()),
+    Archive(ArchiveChunk),
+    Restore(usize),
+    AwaitUsage(BTreeMap<u32, Option<u64>>),
+    GroupStatus(RaftStatus),
+    GroupStatuses(BTreeMap<u32, RaftStatus>),
+    Status(Box<NodeStatus>),
+    Inspect(BTreeMap<u32, ReplicaProblem>),
+    EncryptionStatus(EncryptionProgress),
+    Counters(BTreeMap<u32, StreamCounts>),
+    LocalUsage(BTreeMap<u32, StoredBytes>),
+    StreamSizes(BTreeMap<u32, u64>),
+    StreamStates(BTreeMap<u32, StreamState>),
+}
+
+/// Lets the engine answer a stream's message gets while this node leads it in `term` (ADR-0039).
+///
+/// With a `template`, it also answers the info of `consumer`, or of the stream if that is empty.
+#[derive(Debug)]
+pub struct GrantReads {
+    pub account: u32,
+    pub account_name: String,
+    pub stream: String,
+    pub group: u32,
+    pub term: u64,
+    pub peers: Vec<NamedPeer>,
+    pub consumer: String,
+    pub template: Option<InfoTemplate>,
+}
+
+/// The nodes that host a stream.
+#[derive(Debug, Clone, Default)]
+pub struct Placement {
+    /// The voters at group creation, as `peer_id` returned them on each node.
+    pub initial_voters: Vec<PeerId>,
+    /// Node IDs of the current members.
+    pub nodes: Vec<u32>,
+}
+
+/// Byte limits by storage type. A limit that is absent means unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StorageLimits {
+    pub memory: Option<u64>,
+    pub file: Option<u64>,
+    // The remaining fields are optional in Python.
+    /// The replica count of the account's streams that are limited, or 0 for all of them.
+    pub tier: usize,
+}
+
+impl StorageLimits {
+    pub(crate) fn limit_for(&self, storage: Storage) -> u64 {
+        let limit = match storage {
+            Storage::Memory => self.memory,
+            Storage::File => self.file,
+        };
+        limit.unwrap_or(u64::MAX)
+    }
+}
+
+/// The size of one replica of a stream, and the quota that it counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamUsage {
+    pub account: u32,
+    pub replicas: i64,
+    pub storage: Storage,
+    pub bytes: u64,
+    // The remaining fields are optional in Python.
+    pub consumers: u64,
+}

@@ -1,0 +1,294 @@
+//! Checkpoint scheduling. Checkpoints bound the WAL, free the space of removed messages and purge erased messages from
+//! the WAL.
+//!
+//! A checkpoint is written in the background (ADR-0041), and releases WAL entries only once it is durable.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use natsfleet_streams::store::StorageError;
+
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::interface::IncidentKind;
+use crate::replicas::replica::{CheckpointOutcome, Replica};
+use crate::replicas::table::Replicas;
+use crate::storage::wal::{Raft, WalSize, META};
+
+/// WAL bytes between a stream's checkpoints. The interval is extended to at least `COST_MULTIPLE` times the checkpoint
+/// size.
+const INTERVAL_BYTES_MAX: u64 = 32 << 20;
+const COST_MULTIPLE: u64 = 4;
+/// The worker waits for a stream's checkpoint once this many intervals were logged since it started.
+const OVERDUE_INTERVALS: u64 = 4;
+/// Queued checkpoints wait while this many are being written.
+const RUNNING_MAX: usize = 16;
+/// Interval of the checks for whether they have ended.
+const POLL_NS: u64 = 2_000_000;
+/// Time budget for queued checkpoints per iteration.
+const TIME_BUDGET_NS: u64 = 10_000_000;
+/// Interval between space reclamation passes.
+const RECLAIM_NS: u64 = 1_000_000_000;
+/// Bytes released from the reserve for a checkpoint that will free space.
+const RELEASED_BYTES: u64 = 2 << 20;
+
+/// How many checkpoints a stream writes in a row. It takes two to release all of its WAL entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rounds {
+    One,
+    Two,
+}
+
+/// Pending checkpoint and space reclamation work.
+pub(crate) struct Checkpoints {
+    /// Groups that must checkpoint to release their WAL entries.
+    queued: BTreeSet<u32>,
+    /// Groups whose checkpoint is being written.
+    running: BTreeMap<u32, Rounds>,
+    /// Streams whose checkpoint failed and is tried again.
+    failed: BTreeSet<u32>,
+    /// Streams whose files still hold removed messages.
+    with_garbage: BTreeSet<u32>,
+    /// The last entry that erased a message, by group, while the WAL still needs it.
+    erased: BTreeMap<u32, u64>,
+    /// A file that exists from an erasure until the WAL is replaced, so that the work resumes after a restart.
+    marker: PathBuf,
+    is_marked: bool,
+    must_flush: bool,
+    is_flushing: bool,
+    has_work: bool,
+    due_ns: u64,
+    /// The results of the latest disk measurement.
+    wal_size: WalSize,
+    is_disk_full: bool,
+    clock: Clock,
+    events: Arc<EventQueue>,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(directory: &Path, wal_size: WalSize, clock: Clock, events: Arc<EventQueue>) -> Self {
+        let marker = directory.join("erasing");
+        let is_marked = marker.exists();
+        Self {
+            queued: BTreeSet::new(),
+            running: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            with_garbage: BTreeSet::new(),
+            erased: BTreeMap::new(),
+            marker,
+            is_marked,
+            must_flush: is_marked,
+            is_flushing: false,
+            has_work: true,
+            due_ns: 0,
+            wal_size,
+            is_disk_full: false,
+            clock,
+            events,
+        }
+    }
+
+    pub(crate) fn reclaim_soon(&mut self) {
+        self.has_work = true;
+    }
+
+    /// Assumes that an erasure interrupted by a restart belongs to the newly opened stream.
+    pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64) {
+        if self.is_marked && applied > 0 {
+            self.erased.insert(group, applied);
+            self.has_work = true;
+        }
+    }
+
+    pub(crate) fn due_ns(&self) -> Option<u64> {
+        if !self.queued.is_empty() && self.running.len() < RUNNING_MAX {
+            return Some(0);
+        }
+        let poll_ns = (!self.running.is_empty()).then(|| self.clock.elapsed_ns() + POLL_NS);
+        poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).min()
+    }
+
+    pub(super) fn on_wal_resized(&mut self, wal_size: WalSize) {
+        self.wal_size = wal_size;
+    }
+
+    pub(super) fn on_disk_full_changed(&mut self, is_full: bool) {
+        self.is_disk_full = is_full;
+        self.reclaim_soon();
+    }
+
+    /// Queues checkpoints for groups whose entries the WAL wants to discard.
+    pub(crate) fn enqueue(&mut self, groups: impl Iterator<Item = u32>) {
+        self.queued.extend(groups);
+    }
+
+    /// Accounts for an applied entry of `bytes` bytes and checkpoints the stream if due.
+    pub(crate) fn on_applied(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
+        let Some(replica) = replicas.get_mut(group) else { return };
+        let logged_bytes = replica.record_logged(bytes);
+        if replica.stream_mut().take_erased() {
+            self.erased.insert(group, replica.stream().applied());
+            self.is_marked = self.is_marked || File::create(&self.marker).is_ok();
+            self.has_work = true;
+        }
+        if replica.stream().garbage_bytes() > 0 {
+            self.with_garbage.insert(group);
+            self.has_work = true;
+        }
+        let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
+        let interval = interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE);
+        let intervals = if replica.stream().is_checkpointing() { OVERDUE_INTERVALS } else { 1 };
+        if logged_bytes >= interval * intervals {
+            self.finish(raft, replicas, group, true);
+            self.start(raft, replicas, group, Rounds::One);
+        }
+    }
+
+    /// Starts a checkpoint in the background, unless the stream is writing one or needs none.
+    fn start(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
+        let can_start = |replica: &&mut Replica| replica.needs_checkpoint() && !replica.stream().is_checkpointing();
+        let Some(replica) = replicas.get_mut(group).filter(can_start) else { return };
+        match replica.start_checkpoint() {
+            Some(written) => self.on_written(raft, replicas, group, rounds, written),
+            None => _ = self.running.insert(group, rounds),
+        }
+    }
+
+    /// Handles the result of a stream's background checkpoint, if it has ended or `wait` is set.
+    fn finish(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, wait: bool) {
+        // The stream may have been removed or replaced, or an export may have finished the checkpoint.
+        let Some(replica) = replicas.get_mut(group).filter(|replica| replica.stream().is_checkpointing()) else {
+            self.running.remove(&group);
+            return;
+        };
+        if let Some(written) = replica.stream_mut().finish_checkpoint(wait) {
+            let rounds = self.running.remove(&group).unwrap_or(Rounds::One);
+            self.on_written(raft, replicas, group, rounds, written);
+        }
+    }
+
+    fn on_written(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        group: u32,
+        rounds: Rounds,
+        written: Result<u64, StorageError>,
+    ) {
+        let Some(replica) = replicas.get_mut(group) else { return };
+        if written == Err(StorageError::Full) {
+            // Nothing else may take the space that is released from the reserve.
+            self.checkpoint(raft, replicas, group);
+        } else {
+            let outcome = replica.on_checkpoint_written(written);
+            self.handle_outcome(raft, replica, outcome);
+        }
+        if replicas.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
+            // Compaction or compression has found damage.
+            replicas.process_effects(group);
+        }
+        if rounds == Rounds::Two {
+            self.start(raft, replicas, group, Rounds::One);
+        }
+    }
+
+    /// Writes a checkpoint and waits for it.
+    pub(crate) fn checkpoint(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        self.running.remove(&group);
+        self.finish(raft, replicas, group, true);
+        let Some(replica) = replicas.get_mut(group) else { return };
+        let outcome =
+            replica.checkpoint(|| raft.files().reserve.iter_mut().for_each(|reserve| reserve.release(RELEASED_BYTES)));
+        self.handle_outcome(raft, replica, outcome);
+    }
+
+    /// After a checkpoint, the WAL needs only the entries after the previous one.
+    fn handle_outcome(&mut self, raft: &mut Raft, replica: &Replica, outcome: CheckpointOutcome) {
+        let setup = replica.stream().setup();
+        if replica.must_retry_checkpoint() {
+            self.failed.insert(setup.group);
+            self.has_work = true;
+        }
+        match outcome {
+            CheckpointOutcome::Written { released_to } => {
+                raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns())
+            }
+            CheckpointOutcome::StillFailing => {}
+            CheckpointOutcome::Failed(fault) => {
+                self.events.warn(format!("stream {:?} could not write a checkpoint: {fault}", setup.name));
+            }
+        }
+    }
+
+    /// Handles the background checkpoints that have ended. With `wait`, that is all that were running.
+    pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
+        for group in self.running.keys().copied().collect::<Vec<_>>() {
+            self.finish(raft, replicas, group, wait);
+        }
+    }
+
+    /// Brings both of a stream's checkpoints up to date.
+    pub(crate) fn checkpoint_fully(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        for _ in 0..2 {
+            if replicas.get(group).is_some_and(Replica::needs_checkpoint) {
+                self.checkpoint(raft, replicas, group);
+            }
+        }
+    }
+
+    /// Starts queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
+    pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &mut Replicas, all_open: bool) {
+        let now_ns = self.clock.elapsed_ns();
+        self.finish_running(raft, replicas, false);
+        if self.has_work && now_ns >= self.due_ns {
+            self.due_ns = now_ns + RECLAIM_NS;
+            self.reclaim(raft, replicas, all_open, now_ns);
+        }
+        while self.running.len() < RUNNING_MAX {
+            let Some(group) = self.queued.pop_first() else { break };
+            match group {
+                META => self.events.report_incident(META, IncidentKind::CheckpointWanted.bare()),
+                _ if self.is_disk_full => self.checkpoint_fully(raft, replicas, group),
+                // If the stream is writing a checkpoint, the request is repeated while it still applies.
+                _ => self.start(raft, replicas, group, Rounds::Two),
+            }
+            if self.clock.elapsed_ns() > now_ns + TIME_BUDGET_NS {
+                break;
+            }
+        }
+    }
+
+    fn reclaim(&mut self, raft: &mut Raft, replicas: &Replicas, all_open: bool, now_ns: u64) {
+        self.with_garbage
+            .retain(|&group| replicas.get(group).is_some_and(|replica| replica.stream().garbage_bytes() > 0));
+        let should_reclaim = |group: &&u32| {
+            self.is_disk_full
+                || replicas
+                    .get(**group)
+                    .is_some_and(|replica| replica.stream().garbage_bytes() * 4 > replica.stream().bytes())
+        };
+        self.queued.extend(self.with_garbage.iter().filter(should_reclaim));
+        self.queued.append(&mut self.failed);
+
+        let erasing = self.erased.len();
+        self.erased.retain(|&group, index| raft.status(group, now_ns).is_some_and(|view| view.compacted < *index));
+        self.must_flush |= self.erased.len() < erasing;
+        self.queued.extend(self.erased.keys());
+
+        let was_flushing = std::mem::replace(&mut self.is_flushing, raft.is_flushing());
+        let is_oversized = !was_flushing && raft.files().bytes() > 2 * self.wal_size.bytes();
+        if !self.is_flushing && (std::mem::take(&mut self.must_flush) || is_oversized) {
+            raft.files().set_recycling(false);
+            raft.flush_wal(now_ns);
+            self.is_flushing = true;
+        }
+        raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
+        self.has_work = self.is_flushing || !self.queued.is_empty();
+        if self.is_marked && !self.is_flushing && self.erased.is_empty() && all_open {
+            self.is_marked = fs::remove_file(&self.marker).is_err();
+        }
+    }
+}

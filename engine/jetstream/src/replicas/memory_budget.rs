@@ -1,0 +1,76 @@
+//! Limits the memory that all memory streams on this node really take. Quotas count only the sizes that the API reports.
+
+use std::collections::HashMap;
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_streams::stream::ApiError;
+
+/// More than one block, which a stream at its limits frees and allocates in turn.
+const SHRUNK_BYTES_MIN: u64 = 12 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct MemoryBudget {
+    bytes_max: Option<u64>,
+    footprints: HashMap<u32, u64>,
+    used_bytes: u64,
+    /// The most that was used since `take_shrunk` last returned true.
+    peak_bytes: u64,
+    /// What was used when a refusal was logged, until the streams have shrunk by a tenth.
+    reported_at: Option<u64>,
+}
+
+impl MemoryBudget {
+    pub(crate) fn set_limit(&mut self, bytes_max: Option<u64>) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// Records what a stream takes now. Only a memory stream takes more than 0.
+    pub(crate) fn record(&mut self, group: u32, bytes: u64) {
+        let before = if bytes == 0 { self.footprints.remove(&group) } else { self.footprints.insert(group, bytes) };
+        self.used_bytes = self.used_bytes + bytes - before.unwrap_or(0);
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes);
+        self.reported_at = self.reported_at.filter(|&bytes| self.used_bytes >= bytes / 10 * 9);
+    }
+
+    /// Returns true once the streams have freed enough memory to be worth returning to the kernel.
+    pub(crate) fn take_shrunk(&mut self) -> bool {
+        let has_shrunk = self.peak_bytes - self.used_bytes > SHRUNK_BYTES_MIN.max(self.peak_bytes / 16);
+        if has_shrunk {
+            self.peak_bytes = self.used_bytes;
+        }
+        has_shrunk
+    }
+
+    /// Returns an error if `extra_bytes` do not fit, and passes the reason for the first refusal to `warn`.
+    pub(crate) fn check(&mut self, extra_bytes: u64, warn: impl FnOnce(String)) -> Option<ApiError> {
+        let bytes_max = self.bytes_max.filter(|&bytes_max| self.used_bytes + extra_bytes > bytes_max)?;
+        if self.reported_at.is_none() {
+            self.reported_at = Some(self.used_bytes);
+            warn(format!(
+                "memory streams are full: with their indexes they take {} of the {} MiB that this node can spare; \
+                 give it more memory, or set max_memory_store",
+                self.used_bytes >> 20,
+                bytes_max >> 20
+            ));
+        }
+        Some(ApiError::from(ErrorCode::InsufficientResources))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_share_the_limit_and_a_refusal_is_reported_once() {
+        let (mut budget, mut warnings) = (MemoryBudget::default(), 0);
+        let mut fits = |budget: &mut MemoryBudget, bytes| budget.check(bytes, |_| warnings += 1).is_none();
+        [(1, 500), (2, 100), (2, 450)].into_iter().for_each(|(group, bytes)| budget.record(group, bytes));
+        assert!(fits(&mut budget, 1 << 40));
+        budget.set_limit(Some(1000));
+        assert_eq!([50, 51, 51].map(|bytes| fits(&mut budget, bytes)), [true, false, false]);
+        budget.record(1, 0);
+        assert_eq!([550, 551].map(|bytes| fits(&mut budget, bytes)), [true, false]);
+        assert_eq!(warnings, 2);
+    }
+}

@@ -1,0 +1,11 @@
+//! This node's stream replicas, and the path of their entries into the log.
+
+mod batch_quota;
+pub(crate) mod buffer_pool;
+pub(crate) mod direct_gets;
+pub(crate) mod led_usage;
+pub(crate) mod memory_budget;
+pub(crate) mod proposer;
+pub(crate) mod quotas;
+pub(crate) mod replica;
+pub(crate) mod table;

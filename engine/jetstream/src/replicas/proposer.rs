@@ -1,0 +1,165 @@
+//! Proposes stream entries to Raft in order, and holds them back while their group is behind.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_streams::formats::Format;
+use natsfleet_streams::raft::{RaftError, Role};
+use natsfleet_streams::stream::ApiError;
+
+use crate::clock::Clock;
+use crate::exchange::events::{unavailable, EventQueue};
+use crate::exchange::Exchange;
+use crate::replicas::replica::{Replica, Sealed};
+use crate::replicas::table::Replicas;
+use crate::storage::wal::Raft;
+
+/// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
+const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
+/// The lowest threshold. The measure includes the committed entries that a leader keeps cached, so it must exceed those.
+const UNCOMMITTED_BYTES_MIN: usize = 6 << 20;
+/// Interval at which the consumer records of a rejected entry are proposed again.
+const RETRY_NS: u64 = 50_000_000;
+
+/// Tracks the entries that are complete but not yet in the log.
+pub(crate) struct Proposer {
+    /// Streams with queued entries.
+    backlogged: BTreeSet<u32>,
+    /// Streams whose open entry holds the consumer records of a rejected one, and when they are proposed again.
+    rejected: BTreeSet<u32>,
+    retry_due_ns: u64,
+    /// Group, index and data of the entries of unreplicated memory streams, which bypass the WAL.
+    memory_entries: Vec<(u32, u64, Vec<u8>)>,
+    uncommitted_bytes_max: usize,
+    /// The format at which the cluster was finalized.
+    format: Format,
+    exchange: Arc<Exchange>,
+    clock: Clock,
+    events: Arc<EventQueue>,
+}
+
+impl Proposer {
+    pub(crate) fn new(exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self {
+            backlogged: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            retry_due_ns: 0,
+            memory_entries: Vec::new(),
+            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+            format: Format::V1,
+            exchange,
+            clock,
+            events,
+        }
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
+    }
+
+    pub(crate) fn set_format(&mut self, format: Format) {
+        self.format = format;
+    }
+
+    /// Lowers the threshold for queueing entries on a node with little memory.
+    pub(crate) fn limit_uncommitted(&mut self, bytes: usize) {
+        self.uncommitted_bytes_max = bytes.clamp(UNCOMMITTED_BYTES_MIN, UNCOMMITTED_BYTES_MAX);
+    }
+
+    fn can_propose(&self, raft: &Raft, group: u32) -> bool {
+        raft.buffered_bytes(group) <= self.uncommitted_bytes_max || raft.role(group) != Some(Role::Leader)
+    }
+
+    /// Returns true if a queued entry can be proposed now.
+    pub(crate) fn has_work(&self, raft: &Raft) -> bool {
+        self.backlogged.iter().any(|&group| self.can_propose(raft, group))
+    }
+
+    /// Returns when `propose_all` must run again if no input arrives.
+    pub(crate) fn due_ns(&self) -> Option<u64> {
+        (!self.rejected.is_empty()).then_some(self.retry_due_ns)
+    }
+
+    /// Proposes the pending entries of all streams and applies those that bypass the WAL.
+    pub(crate) fn propose_all(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
+        let mut groups = replicas.take_to_propose();
+        if self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
+            self.retry_due_ns = self.clock.elapsed_ns() + RETRY_NS;
+            groups.append(&mut self.rejected);
+        }
+        for group in groups {
+            self.propose(raft, replicas, group);
+        }
+        self.drain_backlog(raft, replicas);
+        self.apply_memory_entries(replicas);
+    }
+
+    /// Proposes a stream's pending entry.
+    pub(crate) fn propose(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        match replicas.get_mut(group).and_then(|replica| replica.seal_entry(self.format)) {
+            Some(Sealed::Queued) => self.propose_queued(raft, replicas, group),
+            Some(Sealed::InMemory { index, data }) => self.memory_entries.push((group, index, data)),
+            None => {}
+        }
+    }
+
+    /// Proposes a stream's queued entries in order while its group has capacity.
+    fn propose_queued(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        while replicas.get(group).is_some_and(Replica::has_queued) {
+            if !self.can_propose(raft, group) {
+                self.backlogged.insert(group);
+                return;
+            }
+            if let Some(entry) = replicas.get_mut(group).and_then(Replica::pop_queued) {
+                self.append(raft, replicas, group, entry);
+            }
+        }
+    }
+
+    /// Retries the streams with queued entries, and tells the forwarding thread which are left.
+    fn drain_backlog(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
+        if self.backlogged.is_empty() {
+            return;
+        }
+        for group in std::mem::take(&mut self.backlogged) {
+            self.propose_queued(raft, replicas, group);
+        }
+        let streams = self.backlogged.iter().filter_map(|&group| replicas.get(group));
+        let bytes = streams.map(Replica::queued_bytes).sum();
+        if self.exchange.set_queued(&self.backlogged, bytes) {
+            self.exchange.wake_forwarder();
+        }
+    }
+
+    fn append(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, entry: Vec<u8>) {
+        let (data, now_ns) = (Arc::new(entry), self.clock.elapsed_ns());
+        let rejected = match raft.propose(group, Arc::clone(&data), now_ns) {
+            Ok(_) => return,
+            Err(rejected) => rejected,
+        };
+        let error = match rejected {
+            // The actual leader responds to publishers.
+            RaftError::NotLeader(_) | RaftError::Unknown => {
+                let Some(replica) = replicas.get_mut(group) else { return };
+                self.events.fail_requests(replica.take_pending_commands());
+                return replicas.process_effects(group);
+            }
+            RaftError::Busy => unavailable(),
+            RaftError::Wal(fault) => ApiError::new(ErrorCode::StoreFailed, fault.to_string()),
+        };
+        replicas.update(group, |stream, effects| stream.reject_entry(&data, &error, effects));
+        // The queued entries are rejected next, so the records in the open entry keep their order.
+        if replicas.postpone_proposal(group) {
+            self.rejected.insert(group);
+        }
+    }
+
+    /// Applies the entries of unreplicated memory streams.
+    pub(crate) fn apply_memory_entries(&mut self, replicas: &mut Replicas) {
+        for (group, index, data) in std::mem::take(&mut self.memory_entries) {
+            replicas.apply(group, index, &data);
+            replicas.recycle_buffer(data);
+        }
+    }
+}

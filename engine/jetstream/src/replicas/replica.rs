@@ -1,0 +1,246 @@
+//! One open stream, with its pending entries, commands and checkpoint progress.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use natsfleet_streams::entry::EntryBuilder;
+use natsfleet_streams::formats::Format;
+use natsfleet_streams::store::StorageError;
+use natsfleet_streams::stream::{Effects, Stream};
+
+use crate::storage::block_files::StreamFiles;
+use natsfleet_streams::api::Command;
+
+/// An open stream and its pending log entries.
+pub(crate) struct Replica {
+    stream: Stream<StreamFiles>,
+    entry: Option<EntryBuilder>,
+    /// Complete entries that wait until the group has committed earlier ones.
+    queued: VecDeque<Vec<u8>>,
+    /// Last entry index of an unreplicated memory stream, which bypasses the WAL. `None` for other streams.
+    memory_index: Option<u64>,
+    is_leader: bool,
+    /// Request IDs of commands that await commit.
+    pending_commands: BTreeSet<u64>,
+    /// WAL bytes since the last checkpoint.
+    logged_bytes: u64,
+    /// Why the last checkpoint failed. The failure has been logged.
+    checkpoint_error: Option<StorageError>,
+    /// The last write of messages failed, and the failure has been logged.
+    has_write_error: bool,
+    /// The stream could not apply a committed entry, and applies no later one.
+    is_stopped: bool,
+    /// Reserved space was released for its checkpoint, which has not succeeded since.
+    has_used_reserve: bool,
+    /// The WAL may discard entries up to this index.
+    released_to: u64,
+    /// The stream's next timer, as scheduled in `Replicas::timers`.
+    due: Option<i64>,
+}
+
+impl Replica {
+    pub(crate) fn new(stream: Stream<StreamFiles>) -> Self {
+        Self {
+            released_to: stream.applied(),
+            stream,
+            entry: None,
+            queued: VecDeque::new(),
+            memory_index: None,
+            is_leader: false,
+            pending_commands: BTreeSet::new(),
+            logged_bytes: 0,
+            checkpoint_error: None,
+            has_write_error: false,
+            is_stopped: false,
+            has_used_reserve: false,
+            due: None,
+        }
+    }
+
+    /// Wraps an unreplicated memory stream.
+    pub(crate) fn in_memory(stream: Stream<StreamFiles>) -> Self {
+        Self { memory_index: Some(0), ..Self::new(stream) }
+    }
+
+    pub(crate) fn stream(&self) -> &Stream<StreamFiles> {
+        &self.stream
+    }
+
+    pub(crate) fn stream_mut(&mut self) -> &mut Stream<StreamFiles> {
+        &mut self.stream
+    }
+
+    pub(crate) fn into_stream(self) -> Stream<StreamFiles> {
+        self.stream
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.is_leader
+    }
+
+    /// Returns true if the stream bypasses Raft and the WAL.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.memory_index.is_some()
+    }
+
+    /// Records the Raft role. A follower drops its unproposed entries and returns the commands that must fail.
+    pub(super) fn set_leader(&mut self, is_leader: bool, now_ns: i64, effects: &mut Effects) -> BTreeSet<u64> {
+        if self.is_leader != is_leader {
+            self.is_leader = is_leader;
+            self.stream.set_leader(is_leader, now_ns, effects);
+        }
+        if is_leader {
+            return BTreeSet::new();
+        }
+        self.queued.clear();
+        self.entry = None;
+        self.take_pending_commands()
+    }
+
+    pub(super) fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, effects: &mut Effects) {
+        self.stream.submit_command(command, request_id, now_ns, effects);
+        self.pending_commands.insert(request_id);
+    }
+
+    pub(super) fn on_responded(&mut self, request_id: u64) {
+        self.pending_commands.remove(&request_id);
+    }
+
+    pub(super) fn take_pending_commands(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.pending_commands)
+    }
+
+    /// Returns the entry under construction, calling `start` if there is none.
+    pub(super) fn open_entry(&mut self, start: impl FnOnce() -> EntryBuilder) -> &mut EntryBuilder {
+        self.entry.get_or_insert_with(start)
+    }
+
+    /// Completes the entry under construction, unless it is empty.
+    pub(super) fn seal_entry(&mut self, finalized: Format) -> Option<Sealed> {
+        let format = finalized.max(self.stream.format());
+        let data = self.entry.take().filter(|entry| !entry.is_empty())?.with_format(format).into_bytes();
+        if let Some(index) = &mut self.memory_index {
+            *index += 1;
+            return Some(Sealed::InMemory { index: *index, data });
+        }
+        self.queued.push_back(data);
+        Some(Sealed::Queued)
+    }
+
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued.iter().map(Vec::len).sum()
+    }
+
+    pub(super) fn pop_queued(&mut self) -> Option<Vec<u8>> {
+        self.queued.pop_front()
+    }
+
+    /// Returns the stream's next deadline if it differs from the scheduled one.
+    pub(super) fn reschedule(&mut self) -> Option<i64> {
+        let deadline = self.stream.next_due_ns();
+        let scheduled = std::mem::replace(&mut self.due, deadline);
+        deadline.filter(|_| scheduled != deadline)
+    }
+
+    pub(super) fn is_scheduled_at(&self, deadline: i64) -> bool {
+        self.due == Some(deadline)
+    }
+
+    pub(super) fn on_timer_fired(&mut self) {
+        self.due = None;
+    }
+
+    /// Returns the error if writes of messages have begun to fail. A full disk is reported for the whole node instead.
+    pub(super) fn detect_write_error(&mut self) -> Option<StorageError> {
+        let error = self.stream.write_error().filter(|error| **error != StorageError::Full);
+        let is_known = std::mem::replace(&mut self.has_write_error, error.is_some());
+        error.filter(|_| !is_known).cloned()
+    }
+
+    /// Returns true if the last checkpoint failed for another reason than a full disk, and is still needed.
+    pub(crate) fn must_retry_checkpoint(&self) -> bool {
+        self.checkpoint_error.as_ref().is_some_and(|error| *error != StorageError::Full) && self.needs_checkpoint()
+    }
+
+    /// Returns true if messages or checkpoints cannot be written although the disk has space.
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.has_write_error || self.must_retry_checkpoint()
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.is_stopped = true;
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    /// Replaces the stream with one opened from a snapshot.
+    pub(crate) fn install_snapshot(&mut self, stream: Stream<StreamFiles>) {
+        (self.stream, self.entry, self.logged_bytes) = (stream, None, 0);
+    }
+
+    /// Counts an applied entry and returns the WAL bytes since the last checkpoint.
+    pub(crate) fn record_logged(&mut self, bytes: usize) -> u64 {
+        self.logged_bytes += bytes as u64;
+        self.logged_bytes
+    }
+
+    /// Returns true if a checkpoint would release WAL entries or disk space.
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        !self.is_in_memory()
+            && (self.released_to < self.stream.applied() || self.stream.garbage_bytes() > 0)
+            && self.stream.stall().is_none()
+    }
+
+    /// Writes a checkpoint. If the disk is full and the checkpoint would free space, calls `release_reserve` and retries.
+    pub(crate) fn checkpoint(&mut self, release_reserve: impl FnOnce()) -> CheckpointOutcome {
+        self.logged_bytes = 0;
+        let mut written = self.stream.checkpoint();
+        if written == Err(StorageError::Full) && self.stream.garbage_bytes() > 0 && !self.has_used_reserve {
+            release_reserve();
+            (written, self.has_used_reserve) = (self.stream.checkpoint(), true);
+        }
+        self.on_checkpoint_written(written)
+    }
+
+    /// Starts a checkpoint. Returns `None` if it is being written in the background.
+    pub(crate) fn start_checkpoint(&mut self) -> Option<Result<u64, StorageError>> {
+        self.logged_bytes = 0;
+        self.stream.start_checkpoint()
+    }
+
+    /// Records the result of a checkpoint.
+    pub(crate) fn on_checkpoint_written(&mut self, written: Result<u64, StorageError>) -> CheckpointOutcome {
+        match written {
+            Ok(index) => {
+                (self.checkpoint_error, self.has_used_reserve, self.released_to) = (None, false, index);
+                CheckpointOutcome::Written { released_to: index }
+            }
+            Err(fault) => match self.checkpoint_error.replace(fault.clone()) {
+                Some(_) => CheckpointOutcome::StillFailing,
+                None => CheckpointOutcome::Failed(fault),
+            },
+        }
+    }
+}
+
+/// Where a completed entry goes next.
+pub(super) enum Sealed {
+    /// It waits in the replica's queue to be proposed.
+    Queued,
+    /// It bypasses the WAL, and the caller applies it.
+    InMemory { index: u64, data: Vec<u8> },
+}
+
+pub(crate) enum CheckpointOutcome {
+    /// The WAL may discard entries up to `released_to`.
+    Written { released_to: u64 },
+    /// The first failure since the last success.
+    Failed(StorageError),
+    /// A further failure, which needs no log line.
+    StillFailing,
+}

@@ -1,0 +1,492 @@
+//! The table of open streams.
+//!
+//! All streams write to one `Effects` buffer. The table processes it after each call into a stream, which keeps quotas,
+//! timers and pending work in step with the streams and keeps output in order.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap, HashMap};
+use std::sync::Arc;
+
+use natsfleet_core::role_link::stream_input;
+use natsfleet_driver::StreamExchange;
+use natsfleet_streams::api::{Command, Query, StreamState};
+use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
+use natsfleet_streams::formats::Format;
+use natsfleet_streams::raft::Role;
+use natsfleet_streams::stream::{
+    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Storage, Stream, CLOCK_STEP_NS,
+};
+
+use crate::clock::Clock;
+use crate::exchange::events::{unavailable, EventQueue};
+use crate::exchange::Exchange;
+use crate::interface::StreamEvent;
+use crate::interface::{ArchiveChunk, OperationReply, Reply, StorageLimits, StreamUsage};
+use crate::replicas::batch_quota::BatchQuota;
+use crate::replicas::buffer_pool::BufferPool;
+use crate::replicas::memory_budget::MemoryBudget;
+use crate::replicas::quotas::Quotas;
+use crate::replicas::replica::Replica;
+use crate::storage::block_files::StreamFiles;
+use crate::storage::wal::Raft;
+
+/// Target entry size. Further batches start a new entry, because growing a large one would copy it.
+const ENTRY_BYTES_MAX: usize = 256 << 10;
+
+/// The open streams and the work that each has pending.
+pub(crate) struct Replicas {
+    by_group: HashMap<u32, Replica>,
+    effects: Effects,
+    quotas: Quotas,
+    memory: MemoryBudget,
+    /// The request that waits for the next change in `quotas`.
+    usage_request: Option<u64>,
+    batch_quota: BatchQuota,
+    buffer_pool: BufferPool,
+    /// Stream timers. An item is stale if its stream has been rescheduled.
+    timers: BinaryHeap<Reverse<(i64, u32)>>,
+    /// Streams that changed since their last delivery pass.
+    touched: BTreeSet<u32>,
+    /// Leaders that deliver nothing until they hear from a quorum.
+    isolated: BTreeSet<u32>,
+    /// Streams with an entry to propose.
+    to_propose: BTreeSet<u32>,
+    /// Streams that must be rebuilt from other replicas.
+    damaged: BTreeSet<u32>,
+    /// Streams with unreadable messages.
+    repairing: BTreeSet<u32>,
+    /// The wall clock at the start of this iteration.
+    now_ns: i64,
+    /// Wall clock minus monotonic clock.
+    clock_offset_ns: i64,
+    clock: Clock,
+    events: Arc<EventQueue>,
+}
+
+pub(super) fn to_message<'a>(record: &stream_input::Record<'a>, tag: u32) -> InboundMessage<'a> {
+    InboundMessage {
+        tag,
+        subject: record.subject,
+        reply: record.reply,
+        headers: record.headers,
+        payload: record.payload,
+    }
+}
+
+impl Replicas {
+    pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self {
+            by_group: HashMap::new(),
+            effects: Effects::default(),
+            quotas: Quotas::default(),
+            memory: MemoryBudget::default(),
+            usage_request: None,
+            batch_quota: BatchQuota::default(),
+            buffer_pool: BufferPool::default(),
+            timers: BinaryHeap::new(),
+            touched: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            to_propose: BTreeSet::new(),
+            damaged: BTreeSet::new(),
+            repairing: BTreeSet::new(),
+            now_ns: clock.wall_ns(),
+            clock_offset_ns: clock.wall_ns(),
+            clock,
+            events,
+        }
+    }
+
+    pub(crate) fn get(&self, group: u32) -> Option<&Replica> {
+        self.by_group.get(&group)
+    }
+
+    pub(crate) fn get_mut(&mut self, group: u32) -> Option<&mut Replica> {
+        self.by_group.get_mut(&group)
+    }
+
+    pub(crate) fn contains(&self, group: u32) -> bool {
+        self.by_group.contains_key(&group)
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u32, &Replica)> {
+        self.by_group.iter().map(|(group, replica)| (*group, replica))
+    }
+
+    pub(crate) fn insert(&mut self, group: u32, replica: Replica) {
+        self.by_group.insert(group, replica);
+    }
+
+    /// Takes a replica out of the table. Its usage counts against the quotas until `remove`.
+    pub(crate) fn take(&mut self, group: u32) -> Option<Replica> {
+        self.by_group.remove(&group)
+    }
+
+    /// Closes a stream, releases its quota and fails its pending commands.
+    pub(crate) fn remove(&mut self, group: u32) {
+        self.touched.remove(&group);
+        self.quotas.record_usage(group, None, false);
+        self.memory.record(group, 0);
+        self.report_usage();
+        self.batch_quota.record(group, OpenBatches::default());
+        if let Some(mut replica) = self.take(group) {
+            self.events.fail_requests(replica.take_pending_commands());
+        }
+    }
+
+    pub(crate) fn memory_budget(&mut self) -> &mut MemoryBudget {
+        &mut self.memory
+    }
+
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    pub(crate) fn set_limits(&mut self, account: Option<u32>, limits: StorageLimits) {
+        self.quotas.set(account, limits);
+        self.report_usage();
+    }
+
+    pub(crate) fn set_remote_usage(&mut self, group: u32, usage: Option<StreamUsage>) {
+        self.quotas.record_remote_usage(group, usage);
+    }
+
+    /// Responds to `request_id` as soon as there is a stream size to report to the other nodes.
+    pub(crate) fn await_usage(&mut self, request_id: u64) {
+        self.usage_request = Some(request_id);
+        self.report_usage();
+    }
+
+    fn report_usage(&mut self) {
+        if let Some(request_id) = self.usage_request.take_if(|_| self.quotas.has_changes()) {
+            self.events.reply(request_id, OperationReply::AwaitUsage(self.quotas.take_changes().into_iter().collect()));
+        }
+    }
+
+    pub(crate) fn set_batch_limits(&mut self, limits: BatchLimits) {
+        self.batch_quota.limits = limits;
+    }
+
+    pub(crate) fn damaged(&self) -> &BTreeSet<u32> {
+        &self.damaged
+    }
+
+    pub(crate) fn mark_damaged(&mut self, group: u32) {
+        self.damaged.insert(group);
+    }
+
+    pub(crate) fn clear_damaged(&mut self, group: u32) {
+        self.damaged.remove(&group);
+    }
+
+    pub(crate) fn repairing(&self) -> &BTreeSet<u32> {
+        &self.repairing
+    }
+
+    /// Ends a stream's repair if it needs none any more, and returns whether it did.
+    pub(crate) fn end_repair(&mut self, group: u32) -> bool {
+        self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
+    }
+
+    /// Returns true if a stream awaits a delivery pass or has an entry to propose.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.touched.is_empty() || !self.to_propose.is_empty()
+    }
+
+    pub(super) fn take_to_propose(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.to_propose)
+    }
+
+    /// Leaves a stream's open entry to the caller, unless more is added. Returns false if there is none.
+    pub(super) fn postpone_proposal(&mut self, group: u32) -> bool {
+        self.to_propose.remove(&group)
+    }
+
+    /// Calls `action` on a stream and processes its effects. Returns `None` if the stream is not open.
+    pub(crate) fn update<T>(
+        &mut self,
+        group: u32,
+        action: impl FnOnce(&mut Stream<StreamFiles>, &mut Effects) -> T,
+    ) -> Option<T> {
+        let result = action(self.by_group.get_mut(&group)?.stream_mut(), &mut self.effects);
+        self.process_effects(group);
+        Some(result)
+    }
+
+    /// Processes a stream's effects other than outgoing messages: proposals, usage, timers and events.
+    pub(crate) fn process_effects(&mut self, group: u32) {
+        self.touched.insert(group);
+        if let Some(replica) = self.by_group.get_mut(&group) {
+            if !self.effects.propose.is_empty() {
+                replica.open_entry(|| EntryBuilder::new(self.now_ns)).push_records(&self.effects.propose);
+                self.to_propose.insert(group);
+            }
+            let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
+            self.batch_quota.record(group, replica.stream().open_batches());
+            let (replicas, bytes) = (replica.stream().config().num_replicas, replica.stream().bytes());
+            let consumers = replica.stream().total_consumers() as u64;
+            self.quotas.record_usage(
+                group,
+                Some(StreamUsage { account, replicas, storage, bytes, consumers }),
+                replica.is_leader(),
+            );
+            if storage == Storage::Memory {
+                self.memory.record(group, replica.stream().footprint_bytes());
+            }
+            self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
+            if replica.stream().needs_repair() {
+                self.repairing.insert(group);
+            }
+            if let Some(error) = replica.detect_write_error() {
+                self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
+            }
+            for (request_id, _) in &self.effects.responses {
+                replica.on_responded(*request_id);
+            }
+        }
+        self.report_usage();
+        self.effects.propose.clear();
+        for (request_id, result) in self.effects.responses.drain(..) {
+            self.events.respond(request_id, result.map(Reply::Command));
+        }
+        self.events.push(
+            self.effects.events.drain(..).map(|notification| StreamEvent::StreamNotified { group, notification }),
+        );
+    }
+
+    /// Applies a role change. A follower's pending commands fail.
+    pub(crate) fn set_leader(&mut self, group: u32, is_leader: bool) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return };
+        self.events.fail_requests(replica.set_leader(is_leader, self.now_ns, &mut self.effects));
+        replica.stream().propose_initial_config(&mut self.effects);
+        self.process_effects(group);
+    }
+
+    /// Appends published messages to the stream's next entry without re-encoding them. Returns true if the entry is full.
+    pub(crate) fn publish(&mut self, group: u32, batch: &[u8], format: Format) -> bool {
+        // Only the leader responds.
+        let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) else { return false };
+        self.to_propose.insert(group);
+        let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
+        let prepared = (format >= Format::V2).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
+        let entry = replica.open_entry(|| self.buffer_pool.new_entry(batch.len(), self.now_ns));
+        entry.push_records(&prepared.unwrap_or_default());
+        entry.push_publishes(batch);
+        entry.len() > ENTRY_BYTES_MAX
+    }
+
+    /// Passes acks, pull requests and other messages that are not publishes to the stream in `tag`.
+    pub(crate) fn handle_inbound(&mut self, kind: InboundKind, tag: u32, batch: &[u8]) {
+        let now_ns = self.now_ns;
+        self.update(tag >> stream_input::KIND_BITS, |stream, effects| {
+            for record in stream_input::records(batch) {
+                stream.handle_inbound(kind, to_message(&record, tag), now_ns, effects);
+            }
+        });
+    }
+
+    /// Returns the buffer of an applied entry to the pool.
+    pub(crate) fn recycle_buffer(&mut self, entry: Vec<u8>) {
+        self.buffer_pool.recycle(entry);
+    }
+
+    pub(crate) fn reject_sourced(&mut self, group: u32, batch: &[u8], error: &ApiError) {
+        let now_ns = self.now_ns;
+        self.update(group, |stream, effects| {
+            for record in stream_input::records(batch) {
+                stream.reject_sourced(&to_message(&record, 0), error, now_ns, effects);
+            }
+        });
+    }
+
+    pub(crate) fn reject_publishes(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return };
+        for record in stream_input::records(batch) {
+            replica.stream_mut().reject_publish(&to_message(&record, 0), rejection, &mut self.effects);
+        }
+    }
+
+    pub(crate) fn apply(&mut self, group: u32, index: u64, data: &[u8]) {
+        if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.stream().applied() < index) {
+            replica.stream_mut().apply(index, data, &mut self.effects);
+            self.process_effects(group);
+        }
+    }
+
+    /// Proposes a command to a stream that this node leads. The response is sent on commit.
+    pub(crate) fn command(&mut self, group: u32, command: Command, request_id: u64) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
+        if !replica.is_leader() {
+            return self.events.respond(request_id, Err(unavailable()));
+        }
+        replica.submit_command(command, request_id, self.now_ns, &mut self.effects);
+        self.process_effects(group);
+    }
+
+    /// Runs a query on a stream.
+    pub(crate) fn query(&mut self, group: u32, query: Query, request_id: u64) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
+        let result = replica.stream_mut().query(query, self.now_ns);
+        if replica.stream().needs_repair() {
+            self.process_effects(group);
+        }
+        self.events.respond(request_id, result.map(Reply::Query));
+    }
+
+    /// Returns the state of a stream that is open.
+    pub(crate) fn state(&mut self, group: u32) -> Option<StreamState> {
+        let stream = self.by_group.get_mut(&group)?.stream_mut();
+        let state = stream.state();
+        if stream.needs_repair() {
+            self.process_effects(group);
+        }
+        Some(state)
+    }
+
+    /// Exports messages in backup format.
+    pub(crate) fn archive(&mut self, group: u32, (from, to): (u64, u64), bytes: usize, request_id: u64) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
+        let mut data = Vec::with_capacity(bytes);
+        match replica.stream_mut().archive(from, to, bytes, &mut data) {
+            Ok(next_seq) => self.events.reply(request_id, OperationReply::Archive(ArchiveChunk { next_seq, data })),
+            Err(unreadable) => {
+                self.events.respond(request_id, Err(unreadable.into()));
+                self.process_effects(group);
+            }
+        }
+    }
+
+    /// Imports messages from a backup. The response gives the number of bytes consumed.
+    pub(crate) fn restore(&mut self, group: u32, entries: &[u8], request_id: u64) {
+        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
+        if !replica.is_leader() {
+            return self.events.respond(request_id, Err(unavailable()));
+        }
+        if replica.stream().config().storage == Storage::Memory {
+            if let Some(error) = self.memory.check(entries.len() as u64, |text| self.events.warn(text)) {
+                return self.events.respond(request_id, Err(error));
+            }
+        }
+        let taken = replica.stream_mut().restore_messages(entries, &mut self.effects);
+        self.process_effects(group);
+        self.events.reply(request_id, OperationReply::Restore(taken));
+    }
+
+    /// Reads the wall clock. Consumer timers use it, so a clock step resumes them as after a leader change.
+    pub(crate) fn read_clock(&mut self) {
+        self.now_ns = self.clock.wall_ns();
+        let offset_ns = self.now_ns - self.clock.elapsed_ns() as i64;
+        let step_ns = offset_ns - std::mem::replace(&mut self.clock_offset_ns, offset_ns);
+        if step_ns.abs() <= CLOCK_STEP_NS {
+            return;
+        }
+        self.events.warn(format!("the system clock was stepped by {} s", step_ns / 1_000_000_000));
+        let led: Vec<u32> =
+            self.by_group.iter().filter(|(_, replica)| replica.is_leader()).map(|(group, _)| *group).collect();
+        for group in led {
+            if let Some(replica) = self.by_group.get_mut(&group) {
+                replica.stream_mut().set_leader(false, self.now_ns, &mut self.effects);
+                replica.stream_mut().shift_consumer_timers(step_ns);
+                replica.stream_mut().set_leader(true, self.now_ns, &mut self.effects);
+            }
+            self.process_effects(group);
+        }
+    }
+
+    /// Returns the deadline and group of the earliest stream timer.
+    pub(crate) fn next_due(&mut self) -> Option<(i64, u32)> {
+        while let Some(&Reverse((deadline, group))) = self.timers.peek() {
+            if self.by_group.get(&group).is_some_and(|replica| replica.is_scheduled_at(deadline)) {
+                return Some((deadline, group));
+            }
+            self.timers.pop();
+        }
+        None
+    }
+
+    /// Fires the stream timers that are due, and returns the scheduled messages to propose.
+    pub(crate) fn tick(&mut self) -> Vec<(u32, DueSchedules)> {
+        let (mut expired, mut scheduled) = (Vec::new(), Vec::new());
+        while let Some((_, group)) = self.next_due().filter(|&(at, _)| at <= self.now_ns) {
+            self.timers.pop();
+            if let Some(replica) = self.by_group.get_mut(&group) {
+                replica.on_timer_fired();
+            }
+            expired.push(group);
+        }
+        for group in expired {
+            if let Some(replica) = self.by_group.get_mut(&group) {
+                replica.stream_mut().tick(self.now_ns, &mut self.effects);
+                scheduled.extend(replica.stream_mut().due_schedules(self.now_ns).map(|due| (group, due)));
+            }
+            self.process_effects(group);
+        }
+        scheduled
+    }
+
+    /// Delivers messages to the consumers of changed streams. After congestion, `deliver_all` catches up.
+    pub(crate) fn deliver(&mut self, raft: &Raft, is_congested: bool) {
+        if is_congested {
+            self.touched.clear();
+            return;
+        }
+        let now_ns = self.clock.elapsed_ns();
+        self.isolated.retain(|&group| {
+            let is_unchanged = raft.is_isolated(group, now_ns) && raft.role(group) == Some(Role::Leader);
+            self.touched.extend((!is_unchanged).then_some(group));
+            is_unchanged
+        });
+        for group in std::mem::take(&mut self.touched) {
+            if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) {
+                let is_isolated = replica.stream().total_consumers() > 0 && raft.is_isolated(group, now_ns);
+                self.isolated.extend(is_isolated.then_some(group));
+                replica.stream_mut().set_isolated(is_isolated);
+                replica.stream_mut().deliver(self.now_ns, &mut self.effects);
+            }
+            self.process_effects(group);
+            self.touched.remove(&group);
+        }
+    }
+
+    /// Schedules delivery for all streams after congestion ends.
+    pub(crate) fn deliver_all(&mut self) {
+        self.touched.extend(self.by_group.keys());
+    }
+
+    /// Ends all waiting pull requests at shutdown.
+    pub(crate) fn cancel_pull_requests(&mut self) {
+        for replica in self.by_group.values_mut().filter(|replica| replica.is_leader()) {
+            replica.stream_mut().cancel_pull_requests("409 Server Shutdown", &mut self.effects);
+        }
+    }
+
+    /// Queues a message behind the streams' output so far.
+    pub(crate) fn send(&mut self, address: Address, subject: &str, reply: &str, payload: &[u8]) {
+        self.effects.send(address, subject.as_bytes(), reply.as_bytes(), b"", payload);
+    }
+
+    /// Returns the buffer of outgoing messages, to append to.
+    pub(crate) fn outgoing_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.effects.outgoing
+    }
+
+    /// Passes outgoing messages to the forwarding thread and wakes the control plane for its events.
+    pub(crate) fn flush_outgoing(&mut self, exchange: &Exchange) {
+        if !self.effects.outgoing.is_empty() {
+            let messages = std::mem::replace(&mut self.effects.outgoing, exchange.take_buffer());
+            if exchange.push_outgoing(messages) {
+                exchange.wake_forwarder();
+            }
+        }
+        self.measure_output(exchange);
+        if std::mem::take(&mut self.effects.awaits_queue) {
+            // The forwarding thread does not notice when the router reads from the socket.
+            exchange.wake_forwarder();
+        }
+        self.events.wake();
+    }
+
+    /// Tells the consumers how much output waits for the router.
+    pub(crate) fn measure_output(&mut self, exchange: &Exchange) {
+        self.effects.queued_bytes = exchange.queued_output_bytes();
+    }
+}

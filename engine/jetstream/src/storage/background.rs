@@ -1,0 +1,94 @@
+//! A node's background work on stream files: checkpoints, writeback and loading (ADR-0041).
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use super::task_pool::TaskPool;
+use natsfleet_driver::sys::lock;
+
+/// Concurrent fsyncs share the file system's journal commits.
+const CHECKPOINT_THREADS: usize = 4;
+const LOAD_THREADS: usize = 4;
+/// On a busy CPU, replaying a backlog yields to live traffic.
+const LOAD_NICE: i32 = 15;
+/// Further writeback requests are dropped. The checkpoint's fsync covers them.
+const WRITEBACKS_MAX: usize = 64;
+
+/// The threads that all streams of a node share. Each kind of work has its own, so that none waits for another.
+#[derive(Debug)]
+pub(crate) struct Background {
+    checkpoints: TaskPool,
+    writeback: TaskPool,
+    loads: TaskPool,
+    writebacks: Arc<AtomicUsize>,
+    writing: Arc<Writing>,
+}
+
+/// The groups whose checkpoint is queued or being written.
+#[derive(Debug, Default)]
+struct Writing {
+    groups: Mutex<BTreeSet<u32>>,
+    ended: Condvar,
+}
+
+impl Default for Background {
+    fn default() -> Self {
+        Self {
+            checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
+            writeback: TaskPool::new("nf-writeback", 1),
+            loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
+            writebacks: Arc::default(),
+            writing: Arc::default(),
+        }
+    }
+}
+
+impl Background {
+    /// Runs `write`, which changes the directory of `group`.
+    pub(super) fn write_checkpoint(&self, group: u32, write: impl FnOnce() + Send + 'static) {
+        self.wait_for_checkpoint(group);
+        lock(&self.writing.groups).insert(group);
+        let writing = Arc::clone(&self.writing);
+        self.checkpoints.spawn(move || {
+            write();
+            lock(&writing.groups).remove(&group);
+            writing.ended.notify_all();
+        });
+    }
+
+    /// Returns once no thread changes the directory of `group`.
+    pub(super) fn wait_for_checkpoint(&self, group: u32) {
+        let waited = self.writing.ended.wait_while(lock(&self.writing.groups), |groups| groups.contains(&group));
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Starts writing a range to the disk, so that a later fsync does not occupy it with many megabytes at once.
+    pub(super) fn start_writeback(&self, path: PathBuf, range: Range<u64>) {
+        let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) else {
+            return;
+        };
+        if self.writebacks.load(Ordering::Relaxed) >= WRITEBACKS_MAX {
+            return;
+        }
+        let writebacks = Arc::clone(&self.writebacks);
+        writebacks.fetch_add(1, Ordering::Relaxed);
+        self.writeback.spawn(move || {
+            // Errors are left to the later fsync.
+            if let Ok(file) = File::open(path) {
+                // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
+                unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
+            }
+            writebacks.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
+    /// Runs `read`, which may wait for the disk.
+    pub(super) fn load(&self, read: impl FnOnce() + Send + 'static) {
+        self.loads.spawn(read);
+    }
+}

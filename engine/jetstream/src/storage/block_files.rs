@@ -1,0 +1,567 @@
+//! A stream's block and state files, on disk or in memory.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, Mutex};
+
+use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, StorageError};
+
+use super::background::Background;
+use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
+use super::erase_journal;
+use super::file_cache::{FileCache, FileKey};
+use super::page_cache::{self, Loads};
+use natsfleet_driver::sys::lock;
+
+const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const FILE_MODE: u32 = 0o600;
+/// A smaller read than this costs the same. A larger one would often decrypt a second frame.
+const AUTHENTICATED_READ_BYTES: usize = 256;
+const PAGE_BYTES: usize = 4 << 10;
+/// A block is written back in pieces of this size.
+const WRITEBACK_BYTES: u64 = 1 << 20;
+const TEMP_SUFFIX: &str = ".new";
+
+/// The storage backend of a stream.
+#[derive(Debug)]
+pub(crate) enum StreamFiles {
+    /// Lost when the process exits.
+    Memory(MemoryBlocks),
+    /// Stored in a per-stream directory.
+    Disk(BlockFiles),
+}
+
+/// Whether a stream's directory exists. A new stream gets it with its first write, and until then is only in the WAL.
+#[derive(Debug, PartialEq, Eq)]
+enum Presence {
+    Created,
+    Missing,
+    /// Missing, with the checkpoint of the empty stream. It must be on disk before any block is.
+    Deferred(Vec<u8>),
+}
+
+/// The files of one stream in a directory.
+#[derive(Debug)]
+pub(crate) struct BlockFiles {
+    directory: PathBuf,
+    group: u32,
+    keys: Keys,
+    open: Arc<Mutex<FileCache>>,
+    number: u64,
+    is_writable: bool,
+    presence: Presence,
+    /// Erased ranges of authenticated files. They are written by the next `sync`, because that takes a journal.
+    erased: BTreeMap<FileName, Vec<Range<u64>>>,
+    /// Yields the checkpoint that is being written in the background.
+    checkpoint: Option<Receiver<CheckpointWrites>>,
+    loads: Loads,
+}
+
+fn to_storage_error(error: &io::Error) -> StorageError {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Full,
+        io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StorageError::Missing,
+        io::ErrorKind::Unsupported => StorageError::Unavailable(error.to_string()),
+        // Only a checksum or an authentication tag proves damage. Even EIO may pass, as when a cable is put back.
+        _ if error.raw_os_error().is_none() => StorageError::Failed(error.to_string()),
+        _ => StorageError::Unavailable(error.to_string()),
+    }
+}
+
+/// Fsyncs a directory to make its entries durable.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// Creates a directory and its parents with mode 0700.
+pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
+}
+
+/// Returns the group ID with which the name of a stream's directory starts, also in staging and in quarantine.
+fn group_of(directory: &Path) -> u32 {
+    let name = directory.file_name().and_then(|name| name.to_str());
+    name.and_then(|name| name.split(['.', '-']).next()?.parse().ok()).unwrap_or(0)
+}
+
+impl BlockFiles {
+    /// Opens the directory, creating it if necessary. A checkpoint that the stream is writing ends first, so the caller
+    /// may change or move its files.
+    pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
+        let background = lock(open).background();
+        background.wait_for_checkpoint(group_of(&directory));
+        create_directory(&directory)?;
+        if let Some(parent) = directory.parent() {
+            sync_directory(parent)?;
+        }
+        Self::attach(directory, keys, open)
+    }
+
+    /// Opens a directory that the first write creates.
+    pub(crate) fn open_missing(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> Self {
+        let mut files = Self::read_only(directory, keys);
+        (files.open, files.number, files.is_writable) = (Arc::clone(open), lock(open).next_id(), true);
+        files.presence = Presence::Missing;
+        files
+    }
+
+    fn create_if_missing(&mut self) -> Result<(), StorageError> {
+        if self.presence == Presence::Created {
+            return Ok(());
+        }
+        let created = create_directory(&self.directory).and_then(|()| match &self.presence {
+            Presence::Deferred(state) => self.replace_file(FileName::State(0), state, false),
+            _ => Ok(()),
+        });
+        let synced = created.and_then(|()| self.directory.parent().map_or(Ok(()), sync_directory));
+        synced.map(|()| self.presence = Presence::Created).map_err(|error| to_storage_error(&error))
+    }
+
+    /// Opens a directory that exists durably and that no stream is using.
+    pub(crate) fn attach(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
+        let number = lock(open).next_id();
+        let mut files = Self::read_only(directory, keys);
+        (files.open, files.number, files.is_writable) = (Arc::clone(open), number, true);
+        if files.keys.is_authenticated() {
+            erase_journal::replay(&files.directory, |name| files.open_file(name, false))?;
+        }
+        Ok(files)
+    }
+
+    /// Opens the directory read-only.
+    pub(crate) fn read_only(directory: PathBuf, keys: Keys) -> Self {
+        let (group, erased) = (group_of(&directory), BTreeMap::new());
+        Self {
+            directory,
+            group,
+            keys,
+            open: Arc::default(),
+            number: 0,
+            is_writable: false,
+            presence: Presence::Created,
+            erased,
+            checkpoint: None,
+            loads: Loads::default(),
+        }
+    }
+
+    fn background(&self) -> Arc<Background> {
+        lock(&self.open).background()
+    }
+
+    fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
+        EncryptedFile::new(file, FileId::Stream { group: self.group, name }, &self.keys)
+    }
+
+    fn open_file(&self, name: FileName, create: bool) -> io::Result<EncryptedFile> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(self.is_writable).create(create).mode(FILE_MODE);
+        self.wrap(options.open(self.directory.join(name.to_string()))?, name)
+    }
+
+    /// Runs `action` on a file, creating the file if `create` is set.
+    fn with_file<T>(
+        &self,
+        name: FileName,
+        create: bool,
+        action: impl FnOnce(&mut EncryptedFile) -> io::Result<T>,
+    ) -> Result<T, StorageError> {
+        lock(&self.open)
+            .get(FileKey(self.number, name), || self.open_file(name, create))
+            .and_then(action)
+            .map_err(|error| to_storage_error(&error))
+    }
+
+    fn close_cached(&self, name: FileName) {
+        lock(&self.open).close(FileKey(self.number, name));
+    }
+
+    /// Replaces a file by writing a temporary file and renaming it. On a full disk, it is overwritten in place instead
+    /// if `may_overwrite` is set.
+    fn replace_file(&self, name: FileName, bytes: &[u8], may_overwrite: bool) -> io::Result<()> {
+        let path = self.directory.join(name.to_string());
+        let temp_path = self.directory.join(format!("{name}{TEMP_SUFFIX}"));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).mode(FILE_MODE);
+        let put = |file: File| {
+            let mut content = self.wrap(file, name)?;
+            content.start_anew()?;
+            let written = content.write(0, bytes)?;
+            content.file().set_len(written.end)?;
+            content.file().sync_data()
+        };
+        let written = options.clone().truncate(true).open(&temp_path).and_then(put);
+        match written {
+            Ok(()) => fs::rename(&temp_path, path)?,
+            Err(error) => {
+                // Free the space of the partial file.
+                let _removed = fs::remove_file(&temp_path);
+                if error.kind() != io::ErrorKind::StorageFull || !may_overwrite {
+                    return Err(error);
+                }
+                options.truncate(false).open(&path).and_then(put)?;
+            }
+        }
+        sync_directory(&self.directory)
+    }
+
+    /// Zeroes the erased ranges in `bytes`, which were read at `offset`.
+    fn hide_erased(&self, name: FileName, offset: u64, bytes: &mut [u8]) {
+        let end = offset + bytes.len() as u64;
+        for range in self.erased.get(&name).into_iter().flatten() {
+            let [from, to] = [range.start, range.end].map(|at| (at.clamp(offset, end) - offset) as usize);
+            bytes[from..to].fill(0);
+        }
+    }
+
+    /// Returns the files that are plaintext or under an earlier key, and removes temporary files left by a crash.
+    pub(crate) fn files_to_rewrite(&self) -> io::Result<Vec<FileName>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let text = entry.file_name().to_string_lossy().into_owned();
+            match FileName::parse(&text) {
+                Some(name) if self.open_file(name, false)?.needs_rewrite() => names.push(name),
+                None if text.ends_with(TEMP_SUFFIX) => fs::remove_file(entry.path())?,
+                _ => {}
+            }
+        }
+        // Removed files must not come back once their key is retired.
+        sync_directory(&self.directory).map(|()| names)
+    }
+
+    /// Atomically replaces a file, if it still exists, with a copy under the current key. Damaged records stay damaged.
+    pub(crate) fn rewrite(&self, name: FileName) -> io::Result<()> {
+        let content = match self.open_file(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            content => content?,
+        };
+        if !content.needs_rewrite() {
+            return Ok(());
+        }
+        let mut bytes = vec![0; content.length()? as usize];
+        content.salvage(0, &mut bytes)?;
+        // The stream that uses the directory has its own handle.
+        lock(&self.open).close_named(name);
+        self.replace_file(name, &bytes, false)
+    }
+}
+
+impl Drop for BlockFiles {
+    fn drop(&mut self) {
+        // The caller may go on to remove the directory.
+        self.take_performed(true);
+        lock(&self.open).close_directory(self.number);
+    }
+}
+
+impl BlockStorage for BlockFiles {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        self.create_if_missing()?;
+        let has_data = |file: &mut EncryptedFile| Ok(file.file().metadata()?.len() > 0);
+        if offset == 0 && self.keys.is_authenticated() && self.with_file(name, true, has_data)? {
+            // A new header makes the old content unreadable, which must not happen before the new one is durable.
+            return self.replace(name, bytes);
+        }
+        let written = self.with_file(name, true, |file| {
+            if offset == 0 {
+                file.start_anew()?;
+            }
+            file.write(offset, bytes)
+        })?;
+        let [start, end] = [written.start, written.end].map(|position| position - position % WRITEBACK_BYTES);
+        if start < end {
+            self.background().start_writeback(self.directory.join(name.to_string()), start..end);
+        }
+        Ok(())
+    }
+
+    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.with_file(name, false, |file| file.read_exact(offset, into))?;
+        self.hide_erased(name, offset, into);
+        Ok(())
+    }
+
+    fn read_bytes_min(&self) -> usize {
+        if self.keys.is_authenticated() {
+            AUTHENTICATED_READ_BYTES
+        } else {
+            PAGE_BYTES
+        }
+    }
+
+    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+        let range = range.start..self.keys.file_bytes(range.end);
+        if let Some(is_done) = self.loads.poll(name, &range) {
+            return is_done;
+        }
+        // Opening an encrypted file reads its header.
+        let needs_header = self.keys.is_enabled() && !lock(&self.open).contains(FileKey(self.number, name));
+        // An error is left to the read.
+        if !needs_header && self.with_file(name, false, |file| page_cache::is_cached(file.file(), &range)) != Ok(false)
+        {
+            return true;
+        }
+        let (background, path) = (self.background(), self.directory.join(name.to_string()));
+        self.loads.start(&background, (name, path), range, needs_header);
+        false
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.with_file(name, false, |file| match file.salvage(offset, into)? {
+            read if read == into.len() => Ok(()),
+            // A damaged last frame cannot be told from the end of the file.
+            read if file.is_authenticated() => fill_random(&mut into[read..]),
+            _ => Err(io::ErrorKind::UnexpectedEof.into()),
+        })?;
+        self.hide_erased(name, offset, into);
+        Ok(())
+    }
+
+    fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
+        if !self.with_file(name, false, |file| Ok(file.is_authenticated()))? {
+            return self.with_file(name, false, |file| file.zero_range(offset, bytes));
+        }
+        self.erased.entry(name).or_default().push(offset..offset + bytes as u64);
+        Ok(())
+    }
+
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
+        self.with_file(name, false, |file| match self.erased.get(&name) {
+            Some(ranges) => erase_journal::erase(&self.directory, name, file, ranges),
+            None => file.file().sync_data(),
+        })?;
+        self.erased.remove(&name);
+        sync_directory(&self.directory).map_err(|error| to_storage_error(&error))
+    }
+
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        if self.presence == Presence::Missing && name == FileName::State(0) {
+            self.presence = Presence::Deferred(bytes.to_vec());
+            return Ok(());
+        }
+        self.create_if_missing()?;
+        self.close_cached(name);
+        // The other state file stays valid while one is overwritten.
+        self.replace_file(name, bytes, matches!(name, FileName::State(_))).map_err(|error| to_storage_error(&error))
+    }
+
+    fn perform_later(&mut self, mut writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        // Erasure rewrites frames that this thread may be reading. An error recurs when the caller writes.
+        if !self.erased.is_empty() || self.create_if_missing().is_err() {
+            return Some(writes);
+        }
+        writes.superseded_files().for_each(|name| self.close_cached(name));
+        let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
+        files.is_writable = self.is_writable;
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.checkpoint = Some(receiver);
+        self.background().write_checkpoint(self.group, move || {
+            writes.perform(&mut files);
+            drop(files);
+            // The receiver is kept until it has the result.
+            let _sent = sender.send(writes);
+        });
+        None
+    }
+
+    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
+        let receiver = self.checkpoint.as_ref()?;
+        let writes = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
+        self.checkpoint = None;
+        Some(writes)
+    }
+
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        if self.erased.remove(&name).is_some() {
+            self.with_file(name, false, EncryptedFile::destroy)?;
+        }
+        self.close_cached(name);
+        match fs::remove_file(self.directory.join(name.to_string())) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(to_storage_error(&error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes a hard link, which needs no space and keeps an encrypted file as it is.
+    fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {
+        let Some(store) = self.directory.ancestors().nth(2) else { return Ok(()) };
+        let (path, quarantine) = (self.directory.join(name.to_string()), store.join("quarantine"));
+        let target = quarantine.join(format!("{}-lost-{first_seq}-{name}", self.group));
+        let link = || {
+            if fs::metadata(&path)?.len() == 0 || target.try_exists()? {
+                return Ok(());
+            }
+            create_directory(&quarantine)?;
+            let reason = format!("{name} held messages that no replica could read, from sequence {first_seq}\n");
+            fs::write(target.with_extension("txt"), reason)?;
+            fs::hard_link(&path, &target)?;
+            sync_directory(&quarantine)
+        };
+        link().map_err(|error| to_storage_error(&error))
+    }
+
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
+        let mut found = Vec::new();
+        if self.presence != Presence::Created {
+            return Ok(found);
+        }
+        for entry in fs::read_dir(&self.directory).map_err(|error| to_storage_error(&error))? {
+            let entry = entry.map_err(|error| to_storage_error(&error))?;
+            if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {
+                let length = match self.keys.is_enabled() {
+                    true => self.open_file(name, false).and_then(|file| file.length()),
+                    false => entry.metadata().map(|metadata| metadata.len()),
+                };
+                found.push((name, length.map_err(|error| to_storage_error(&error))?));
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl BlockStorage for StreamFiles {
+    fn reserve(&mut self, name: FileName, bytes: usize) {
+        if let Self::Memory(files) = self {
+            files.reserve(name, bytes);
+        }
+    }
+
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.write(name, offset, bytes),
+            Self::Disk(files) => files.write(name, offset, bytes),
+        }
+    }
+
+    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.read(name, offset, into),
+            Self::Disk(files) => files.read(name, offset, into),
+        }
+    }
+
+    fn read_bytes_min(&self) -> usize {
+        match self {
+            Self::Memory(files) => files.read_bytes_min(),
+            Self::Disk(files) => files.read_bytes_min(),
+        }
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.salvage(name, offset, into),
+            Self::Disk(files) => files.salvage(name, offset, into),
+        }
+    }
+
+    fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.erase(name, offset, bytes),
+            Self::Disk(files) => files.erase(name, offset, bytes),
+        }
+    }
+
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.sync(name),
+            Self::Disk(files) => files.sync(name),
+        }
+    }
+
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.replace(name, bytes),
+            Self::Disk(files) => files.replace(name, bytes),
+        }
+    }
+
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.remove(name),
+            Self::Disk(files) => files.remove(name),
+        }
+    }
+
+    fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.quarantine(name, first_seq),
+            Self::Disk(files) => files.quarantine(name, first_seq),
+        }
+    }
+
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
+        match self {
+            Self::Memory(files) => files.list(),
+            Self::Disk(files) => files.list(),
+        }
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        match self {
+            Self::Memory(files) => files.resident_bytes(),
+            Self::Disk(_) => 0,
+        }
+    }
+
+    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+        match self {
+            Self::Memory(files) => files.prefetch(name, range),
+            Self::Disk(files) => files.prefetch(name, range),
+        }
+    }
+
+    fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        match self {
+            Self::Memory(files) => files.perform_later(writes),
+            Self::Disk(files) => files.perform_later(writes),
+        }
+    }
+
+    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
+        match self {
+            Self::Memory(files) => files.take_performed(wait),
+            Self::Disk(files) => files.take_performed(wait),
+        }
+    }
+
+    fn resident(&self, name: FileName) -> Option<&[u8]> {
+        match self {
+            Self::Memory(files) => files.resident(name),
+            Self::Disk(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_round_trip() {
+        let directory = std::env::temp_dir().join(format!("block-files-{}", std::process::id()));
+        let mut files = BlockFiles::open(directory.clone(), Keys::default(), &Arc::default()).unwrap();
+        for number in 0..16 {
+            files.write(FileName::Block(number), 0, b"hello").unwrap();
+            files.write(FileName::Block(number), 5, &number.to_le_bytes()).unwrap();
+            files.sync(FileName::Block(number)).unwrap();
+        }
+        files.replace(FileName::State(0), b"one").unwrap();
+        files.replace(FileName::State(0), b"other").unwrap();
+        let mut read = [0; 8];
+        files.read(FileName::Block(3), 5, &mut read).unwrap();
+        assert_eq!(u64::from_le_bytes(read), 3);
+        assert_eq!(files.read(FileName::Block(3), 6, &mut read), Err(StorageError::Missing));
+        files.remove(FileName::Block(3)).unwrap();
+        files.remove(FileName::Block(3)).unwrap();
+        assert_eq!(files.read(FileName::Block(3), 5, &mut read), Err(StorageError::Missing));
+        assert_eq!(files.list().unwrap().len(), 16);
+        assert!(files.list().unwrap().contains(&(FileName::State(0), 5)));
+        fs::remove_dir_all(directory).unwrap();
+    }
+}

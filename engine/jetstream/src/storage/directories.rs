@@ -1,0 +1,325 @@
+//! Per-stream directories and their atomic replacement by snapshots.
+//!
+//! A received snapshot replaces the current directory by renaming. After a crash, either the old or the new state
+//! remains; `StreamDirs::open` cleans up an interrupted replacement.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use natsfleet_streams::store::{check_versions, FileName, StorageError};
+
+use super::block_files::{create_directory, sync_directory, BlockFiles};
+use super::checkpoint_files::{self, Finding};
+use super::encryption::Keys;
+use super::file_cache::FileCache;
+use super::manifest::SharedManifest;
+use natsfleet_driver::sys::lock;
+
+/// The directories of all streams.
+#[derive(Debug, Clone)]
+pub(crate) struct StreamDirs {
+    streams: PathBuf,
+    quarantine: PathBuf,
+    keys: Keys,
+    open: Arc<Mutex<FileCache>>,
+    manifest: SharedManifest,
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+impl StreamDirs {
+    pub(crate) fn new(directory: &Path, keys: Keys, manifest: SharedManifest) -> Self {
+        Self {
+            streams: directory.join("streams"),
+            quarantine: directory.join("quarantine"),
+            keys,
+            open: Arc::default(),
+            manifest,
+        }
+    }
+
+    fn path(&self, group: u32) -> PathBuf {
+        self.streams.join(group.to_string())
+    }
+
+    /// Returns the staging directory for an incoming snapshot.
+    fn incoming(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.incoming"))
+    }
+
+    /// Returns the directory that holds the old files during a replacement.
+    fn former(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.former"))
+    }
+
+    /// Lists the groups that have files on disk.
+    pub(crate) fn groups(&self) -> io::Result<Vec<u32>> {
+        let entries = match fs::read_dir(&self.streams) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut groups = Vec::new();
+        for entry in entries {
+            let name = entry?.file_name();
+            groups.extend(name.to_str().and_then(|name| name.split('.').next()?.parse::<u32>().ok()));
+        }
+        Ok(groups)
+    }
+
+    /// Fails if a stream has a format that this release cannot read. Modifies nothing.
+    pub(crate) fn check_versions(&self) -> io::Result<()> {
+        for directory in self.groups()?.into_iter().map(|group| self.path(group)) {
+            let files = BlockFiles::read_only(directory.clone(), self.keys.clone());
+            if let Err(StorageError::Unavailable(reason)) = check_versions(&files) {
+                return Err(io::Error::other(format!("{}: {reason}", directory.display())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the files of a stream that is not writing a checkpoint with the manifest. Damage is returned once.
+    pub(crate) fn check(&self, group: u32) -> io::Result<Finding> {
+        let finding = checkpoint_files::check(&self.path(group), group, &self.keys, &mut lock(&self.manifest))?;
+        if matches!(finding, Finding::Checkpoints(_) | Finding::Directory(_)) {
+            self.forget(group);
+        }
+        Ok(finding)
+    }
+
+    /// Removes a stream from the manifest, before its files are replaced with ones that may have lower numbers.
+    fn forget(&self, group: u32) {
+        let mut manifest = lock(&self.manifest);
+        if manifest.forget_stream(group) {
+            // The manifest is written again as soon as the disk allows, and its error is reported then.
+            let _synced = manifest.sync();
+        }
+    }
+
+    /// Returns whether a stream's directory holds message blocks.
+    pub(crate) fn has_blocks(&self, group: u32) -> io::Result<bool> {
+        Ok(self.files(group)?.iter().any(|name| matches!(name, FileName::Block(_) | FileName::Compressed(_))))
+    }
+
+    /// Fails if the disk does not return the bytes of a stream's checkpoints.
+    pub(crate) fn read_checkpoints(&self, group: u32) -> io::Result<()> {
+        let mut states = self.files(group)?.into_iter().filter(|name| matches!(name, FileName::State(_)));
+        states.try_for_each(|name| fs::read(self.path(group).join(name.to_string())).map(drop))
+    }
+
+    fn files(&self, group: u32) -> io::Result<Vec<FileName>> {
+        let entries = match fs::read_dir(self.path(group)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        Ok(entries.iter().filter_map(|entry| FileName::parse(entry.file_name().to_str()?)).collect())
+    }
+
+    /// Opens those of a stream's directories that exist, and leaves an interrupted replacement as it is.
+    pub(crate) fn open_existing(&self, group: u32) -> io::Result<Vec<BlockFiles>> {
+        let existing =
+            [self.path(group), self.former(group), self.incoming(group)].into_iter().filter(|path| path.is_dir());
+        existing.map(|path| BlockFiles::open(path, self.keys.clone(), &self.open)).collect()
+    }
+
+    /// Removes a partly received snapshot.
+    pub(crate) fn abort_snapshot(&self, group: u32) {
+        // Leftovers are removed by the next snapshot or restart.
+        let _removed = remove(&self.incoming(group));
+    }
+
+    /// Opens a stream's directory, creating it if necessary.
+    pub(crate) fn open(&self, group: u32) -> io::Result<BlockFiles> {
+        let (current, former) = (self.path(group), self.former(group));
+        if former.exists() && !current.exists() {
+            fs::rename(&former, &current)?;
+        }
+        remove(&former)?;
+        remove(&self.incoming(group))?;
+        BlockFiles::open(current, self.keys.clone(), &self.open)
+    }
+
+    /// Opens the directory of a stream that is not open. If there is none, the stream's first write creates it. Call
+    /// `sync` once before.
+    pub(crate) fn open_lazily(&self, group: u32) -> io::Result<BlockFiles> {
+        let current = self.path(group);
+        if self.former(group).try_exists()? || self.incoming(group).try_exists()? {
+            self.open(group)
+        } else if current.try_exists()? {
+            BlockFiles::attach(current, self.keys.clone(), &self.open)
+        } else {
+            Ok(BlockFiles::open_missing(current, self.keys.clone(), &self.open))
+        }
+    }
+
+    /// Makes the creation and removal of directories durable.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        match sync_directory(&self.streams) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            synced => synced,
+        }
+    }
+
+    /// Makes `discard` durable.
+    pub(crate) fn sync_discards(&self) -> io::Result<()> {
+        let _synced = lock(&self.manifest).sync();
+        self.sync()
+    }
+
+    /// Creates an empty staging directory.
+    pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
+        remove(&self.incoming(group))?;
+        BlockFiles::open(self.incoming(group), self.keys.clone(), &self.open)
+    }
+
+    /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace` or `rollback_replace`.
+    pub(crate) fn replace(&self, group: u32) -> io::Result<BlockFiles> {
+        let (current, former) = (self.path(group), self.former(group));
+        remove(&former)?;
+        self.forget(group);
+        if current.exists() {
+            fs::rename(&current, &former)?;
+        }
+        fs::rename(self.incoming(group), &current).inspect_err(|_| drop(fs::rename(&former, &current)))?;
+        BlockFiles::open(current, self.keys.clone(), &self.open)
+    }
+
+    /// Removes the old files.
+    pub(crate) fn commit_replace(&self, group: u32) -> io::Result<()> {
+        remove(&self.former(group))
+    }
+
+    /// Discards the snapshot and restores the old files.
+    pub(crate) fn rollback_replace(&self, group: u32) -> io::Result<()> {
+        remove(&self.path(group))?;
+        if self.former(group).try_exists()? {
+            fs::rename(self.former(group), self.path(group))?;
+        }
+        sync_directory(&self.streams)
+    }
+
+    /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
+    pub(crate) fn quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        create_directory(&self.path(group))?;
+        let target = self.prepare_quarantine(group, reason)?;
+        self.forget(group);
+        fs::rename(self.path(group), &target)?;
+        sync_directory(&self.quarantine)?;
+        sync_directory(&self.streams)?;
+        Ok(target)
+    }
+
+    /// Like `quarantine`, but the stream keeps its files too. They are linked, so this takes no space yet.
+    pub(crate) fn quarantine_copy(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        let target = self.prepare_quarantine(group, reason)?;
+        create_directory(&target)?;
+        for name in self.files(group)? {
+            let [from, to] = [&self.path(group), &target].map(|directory| directory.join(name.to_string()));
+            fs::hard_link(&from, &to)
+                .or_else(|_| fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all()))?;
+        }
+        sync_directory(&target)?;
+        sync_directory(&self.quarantine).map(|()| target)
+    }
+
+    /// Returns an unused path in quarantine, with the reason next to it.
+    fn prepare_quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        create_directory(&self.quarantine)?;
+        let free = |number: &u32| !self.quarantine.join(format!("{group}-{number}")).exists();
+        let number = (1..).find(free).unwrap_or_default();
+        let target = self.quarantine.join(format!("{group}-{number}"));
+        fs::write(target.with_extension("txt"), format!("{reason}\n"))?;
+        Ok(target)
+    }
+
+    /// Removes all directories of a deleted stream. Returns true if it had any, and so needs `sync_discards`.
+    pub(crate) fn discard(&self, group: u32) -> io::Result<bool> {
+        let mut existed = lock(&self.manifest).forget_stream(group);
+        for directory in [self.incoming(group), self.former(group), self.path(group)] {
+            existed |= directory.try_exists()?;
+            remove(&directory)?;
+        }
+        Ok(existed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use natsfleet_streams::store::BlockStorage;
+
+    use super::*;
+    use crate::storage::manifest::Manifest;
+
+    struct TempDir(PathBuf);
+
+    impl Drop for TempDir {
+        fn drop(&mut self) {
+            fs::remove_dir_all(&self.0).unwrap();
+        }
+    }
+
+    fn setup(name: &str) -> (TempDir, StreamDirs) {
+        let directory = std::env::temp_dir().join(format!("stream-dirs-{name}-{}", std::process::id()));
+        let manifest = Arc::new(Mutex::new(Manifest::read(&directory).unwrap()));
+        let dirs = StreamDirs::new(&directory, Keys::default(), manifest);
+        dirs.open(7).unwrap().write(FileName::State(0), 0, b"old").unwrap();
+        dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
+        (TempDir(directory), dirs)
+    }
+
+    fn state(files: &BlockFiles) -> u64 {
+        files.list().unwrap().iter().map(|(_, bytes)| *bytes).sum()
+    }
+
+    #[test]
+    fn snapshot_replaces_old_state() {
+        let (_temp, dirs) = setup("replace");
+        assert_eq!(state(&dirs.replace(7).unwrap()), 5);
+        dirs.rollback_replace(7).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 3);
+        dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
+        dirs.replace(7).unwrap();
+        dirs.commit_replace(7).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 5);
+        assert_eq!(dirs.groups().unwrap(), [7]);
+        assert!(dirs.discard(7).unwrap());
+        assert!(dirs.groups().unwrap().is_empty());
+    }
+
+    #[test]
+    fn first_write_creates_the_directory_with_the_initial_state() {
+        let (_temp, dirs) = setup("lazy");
+        let mut files = dirs.open_lazily(8).unwrap();
+        files.replace(FileName::State(0), b"empty").unwrap();
+        assert!(!dirs.path(8).exists() && !dirs.discard(8).unwrap());
+        files.write(FileName::Block(1), 0, b"block").unwrap();
+        drop(files);
+        assert_eq!(fs::read(dirs.path(8).join("state.0")).unwrap(), b"empty");
+        assert_eq!(state(&dirs.open_lazily(8).unwrap()), 10);
+    }
+
+    #[test]
+    fn crash_between_renames_keeps_old_state() {
+        let (_temp, dirs) = setup("crash");
+        fs::rename(dirs.path(7), dirs.former(7)).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 3);
+        assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn quarantine_keeps_files_and_reason() {
+        let (_temp, dirs) = setup("quarantine");
+        let first = dirs.quarantine(7, "for a test").unwrap();
+        dirs.open(7).unwrap();
+        let second = dirs.quarantine(7, "again").unwrap();
+        assert_ne!(first, second);
+        assert_eq!(fs::read_to_string(first.with_extension("txt")).unwrap(), "for a test\n");
+        assert_eq!(fs::read(first.join("state.0")).unwrap(), b"old");
+    }
+}

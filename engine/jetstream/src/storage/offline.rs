@@ -1,0 +1,220 @@
+//! Reads the store of a stopped node without changing it: checkpoints from disk, later WAL entries replayed in memory.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use natsfleet_streams::api::{Query, QueryReply};
+use natsfleet_streams::entry;
+use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
+use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError, Unreadable};
+use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::wal::{FileError, WalExtent, WalFiles};
+
+use super::block_files::BlockFiles;
+use super::checkpoint_files;
+use super::encryption::{EncryptedFile, FileId, Keys};
+use super::manifest::Manifest;
+use super::wal::{describe_corruption, META};
+use super::wal_files::{list_segments, segment_path};
+
+/// WAL segments; every change is discarded.
+struct ReadOnlyWal {
+    directory: PathBuf,
+    keys: Keys,
+    extent: Option<WalExtent>,
+}
+
+impl ReadOnlyWal {
+    fn with_segment<T>(
+        &self,
+        segment: u64,
+        action: impl FnOnce(EncryptedFile) -> io::Result<T>,
+    ) -> Result<T, FileError> {
+        let file = File::open(segment_path(&self.directory, segment));
+        let content = file.and_then(|file| EncryptedFile::new(file, FileId::Segment(segment), &self.keys));
+        content.and_then(action).map_err(|error| FileError::Other(error.to_string()))
+    }
+}
+
+impl WalFiles for ReadOnlyWal {
+    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
+        self.with_segment(segment, |content| content.salvage(offset, into))
+    }
+
+    fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
+        self.with_segment(segment, |content| content.unreadable_bytes())
+    }
+
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        self.extent
+    }
+
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
+        if self.directory.exists() {
+            list_segments(&self.directory)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    fn create(&mut self, _: u64, _: u64) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn write(&mut self, _: u64, _: u64, _: &[u8]) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn sync(&mut self, _: u64) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn close(&mut self, _: u64, _: u64) {}
+
+    fn remove(&mut self, _: u64) {}
+
+    fn quarantine(&mut self, _: u64, _: &str) {}
+}
+
+/// A stream's files, with new ones kept in memory. Replay only appends to new blocks.
+pub(crate) struct Overlay {
+    disk: BlockFiles,
+    new: MemoryBlocks,
+}
+
+impl Overlay {
+    pub(crate) fn new(disk: BlockFiles) -> Self {
+        Self { disk, new: MemoryBlocks::default() }
+    }
+}
+
+impl BlockStorage for Overlay {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        self.new.write(name, offset, bytes)
+    }
+
+    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.new.read(name, offset, into).or_else(|_| self.disk.read(name, offset, into))
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.new.read(name, offset, into).or_else(|_| self.disk.salvage(name, offset, into))
+    }
+
+    fn erase(&mut self, _: FileName, _: u64, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self, _: FileName) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        self.new.replace(name, bytes)
+    }
+
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        self.new.remove(name)
+    }
+
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
+        self.disk.list()
+    }
+}
+
+/// A store, with one stream open at a time.
+pub struct OfflineStore {
+    raft: MultiRaft<ReadOnlyWal>,
+    keys: Keys,
+    stream: Option<Stream<Overlay>>,
+    findings: Vec<String>,
+}
+
+impl OfflineStore {
+    /// Reads the WAL of the node with ID `node`.
+    pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
+        let mut manifest = Manifest::read(directory)?;
+        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone(), extent: manifest.extent() };
+        let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
+        let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
+        let notices = raft.take_notices();
+        let findings = notices
+            .iter()
+            .filter(|notice| !matches!(notice, Notice::TornWrite { .. }))
+            .filter_map(describe_corruption)
+            .chain(checkpoint_files::list_damage(directory, &keys, &mut manifest, raft.newest_segment())?)
+            .collect();
+        Ok(Self { raft, keys, stream: None, findings })
+    }
+
+    /// Returns the corruption found since the last call.
+    pub fn take_findings(&mut self) -> Vec<String> {
+        self.findings.extend(self.keys.take_failures());
+        std::mem::take(&mut self.findings)
+    }
+
+    /// Returns the meta entries that follow index `after`, by index.
+    pub fn meta_entries(&mut self, after: u64) -> BTreeMap<u64, Vec<u8>> {
+        let mut entries = BTreeMap::new();
+        if let Err(index) = self.raft.replay(META, after, |index, data| drop(entries.insert(index, data.to_vec()))) {
+            self.findings.push(format!("entry {index} of the meta group cannot be read"));
+        }
+        entries
+    }
+
+    /// Opens the stream in a directory, and replays the WAL entries of `group` if one is given.
+    pub fn open_stream(&mut self, directory: PathBuf, group: Option<u32>) -> io::Result<()> {
+        self.stream = None;
+        let has_whole_log = group.and_then(|group| self.raft.status(group, 0)).is_some_and(|view| view.compacted == 0);
+        let disk = match has_whole_log && !directory.try_exists()? {
+            true => BlockFiles::open_missing(directory, self.keys.clone(), &Arc::default()),
+            false => BlockFiles::read_only(directory, self.keys.clone()),
+        };
+        let files = Overlay::new(disk);
+        let (mut stream, report) =
+            Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
+        self.findings.extend(report.warnings);
+        stream.pass_unreadable();
+        let mut is_known = true;
+        let apply = |index, data: &[u8]| {
+            is_known &= entry::is_supported(data);
+            stream.apply(index, data, &mut Effects::default());
+        };
+        if let Some(Err(index)) = group.map(|group| self.raft.replay(group, report.applied, apply)) {
+            self.findings.push(format!("WAL entry {index} cannot be read; later messages are missing"));
+        }
+        self.stream = is_known.then_some(stream);
+        is_known.then_some(()).ok_or_else(|| io::Error::other("the WAL has an entry of an unknown format version"))
+    }
+
+    fn stream(&mut self) -> io::Result<&mut Stream<Overlay>> {
+        self.stream.as_mut().ok_or_else(|| io::Error::other("no stream is open"))
+    }
+
+    /// Runs a query on the open stream.
+    pub fn query(&mut self, query: Query) -> io::Result<QueryReply> {
+        self.stream()?.query(query, 0).map_err(|error| io::Error::other(error.description))
+    }
+
+    /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format. Damaged
+    /// messages are left out, and are among the findings at the end.
+    pub fn archive(&mut self, mut from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
+        let (stream, mut data) = (self.stream()?, Vec::new());
+        let next = loop {
+            match stream.archive(from, u64::MAX, bytes, &mut data) {
+                Ok(next) => break next,
+                Err(Unreadable { seq, system_error: None }) => from = seq + 1,
+                Err(unreadable) => return Err(io::Error::other(unreadable)),
+            }
+        };
+        let damaged = stream.store().corrupt();
+        if let Some(first) = damaged.next_from(0).filter(|_| next == 0) {
+            let finding = format!("{} message(s) are damaged, from sequence {first}", damaged.len());
+            self.findings.push(finding);
+        }
+        Ok((next, data))
+    }
+}

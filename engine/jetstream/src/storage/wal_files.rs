@@ -1,0 +1,564 @@
+//! WAL segments as files in a directory.
+//!
+//! `fdatasync` is cheap when no metadata changes. Growing a file or writing to unwritten extents costs a file system
+//! transaction each time. Segments are therefore preallocated, zero-filled ahead of the write position, and recycled.
+//!
+//! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
+//! on this thread or on the WAL thread.
+
+mod damage;
+mod offload;
+mod output;
+mod thread;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use natsfleet_streams::wal::{FileError, SegmentChange, WalExtent, WalFiles};
+
+use self::damage::Watch;
+use self::offload::OffloadPolicy;
+use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
+use self::thread::WalThread;
+use super::encryption::{EncryptedFile, FileId, Keys};
+use super::latency::Histogram;
+use super::manifest::SharedManifest;
+use super::reserve::{allocate, DiskSize, Reserve};
+use natsfleet_driver::sys::lock;
+
+const DIRECTORY_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+/// Maximum number of old segments kept for reuse.
+const SPARES_MAX: usize = 2;
+/// How far ahead of the write position a new file is zero-filled.
+const PREFILL_BYTES: u64 = 1 << 20;
+/// Zero-filling is skipped while writes average this size, because it then costs more than the file system transaction.
+const LARGE_BYTES: usize = 32 << 10;
+/// The weight of the latest write in that average is one over this.
+const AVERAGE_WRITES: usize = 16;
+/// A closed segment is truncated if it uses less than its size divided by this.
+const TRUNCATE_DIVISOR: u64 = 2;
+
+/// An open segment.
+#[derive(Debug)]
+struct Segment {
+    content: EncryptedFile,
+    /// The size of the file.
+    bytes: u64,
+    /// End of the region of the file that has been written or zero-filled.
+    filled: u64,
+    /// It was created in this run and has not been written yet.
+    is_unused: bool,
+    /// It is plaintext and written in whole blocks. Its name becomes durable just before its first write.
+    is_direct: bool,
+    watch: Watch,
+}
+
+/// The directory that holds a WAL's segments.
+#[derive(Debug)]
+pub struct WalDir {
+    directory: PathBuf,
+    directory_handle: Arc<File>,
+    keys: Keys,
+    open: BTreeMap<u64, Segment>,
+    spares: Vec<(PathBuf, u64)>,
+    /// Whether removed segments become spares. Disabled while their content must be erased.
+    recycles: bool,
+    writes_through: bool,
+    /// The active segment's number and output, if writes go through.
+    output: Option<(u64, SegmentOutput)>,
+    /// Operations that have not been performed or submitted yet.
+    queued: Vec<Operation>,
+    /// Syncs are queued too.
+    is_deferring: bool,
+    thread: Option<WalThread>,
+    offload: OffloadPolicy,
+    average_write_bytes: usize,
+    /// Space for when the disk is full.
+    pub(crate) reserve: Option<Reserve>,
+    pub(crate) fsync_latency: Histogram,
+    /// Where the WAL's extent is recorded.
+    pub(crate) manifest: Option<SharedManifest>,
+}
+
+fn to_file_error(error: &io::Error) -> FileError {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FileError::Full,
+        _ => FileError::Other(error.to_string()),
+    }
+}
+
+impl WalDir {
+    /// Opens or creates the WAL directory. Segments are encrypted if there are keys.
+    pub fn open(directory: &Path, keys: Keys) -> io::Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)?;
+        if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            File::open(parent)?.sync_all()?;
+        }
+        let directory_handle = Arc::new(File::open(directory)?);
+        let mut spares = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            if !entry.file_name().to_string_lossy().ends_with(".spare") {
+                continue;
+            }
+            let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
+            let spare = EncryptedFile::new(File::open(entry.path())?, FileId::Segment(number), &keys);
+            if !spare.is_ok_and(|spare| spare.is_current()) {
+                // The spare holds plaintext, or data under an earlier key.
+                fs::remove_file(entry.path())?;
+                continue;
+            }
+            spares.push((entry.path(), entry.metadata()?.len()));
+        }
+        Ok(Self {
+            directory: directory.to_owned(),
+            directory_handle,
+            keys,
+            open: BTreeMap::new(),
+            spares,
+            recycles: true,
+            writes_through: false,
+            output: None,
+            queued: Vec::new(),
+            is_deferring: false,
+            thread: None,
+            offload: OffloadPolicy::default(),
+            average_write_bytes: 0,
+            reserve: None,
+            fsync_latency: Histogram::default(),
+            manifest: None,
+        })
+    }
+
+    /// Bypasses the page cache for future plaintext segments. This suits a WAL that syncs every write.
+    pub(crate) fn write_through(&mut self, is_enabled: bool) {
+        self.writes_through = is_enabled;
+    }
+
+    /// Lets writes run on another thread, which calls `on_done` after each.
+    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + 'static) -> io::Result<()> {
+        self.thread = Some(WalThread::start(on_done)?);
+        Ok(())
+    }
+
+    /// Waits up to `timeout` for the background write. Returns false if it is still running.
+    pub(crate) fn wait_for_write(&mut self, timeout: Duration) -> bool {
+        self.thread.as_mut().is_none_or(|thread| thread.wait(timeout))
+    }
+
+    /// Returns for how long the background write has been running.
+    pub(crate) fn writing_for(&self) -> Option<Duration> {
+        self.thread.as_ref()?.running_for()
+    }
+
+    /// Enables or disables segment reuse. Disabling it removes the spares.
+    pub(crate) fn set_recycling(&mut self, recycles: bool) {
+        self.recycles = recycles;
+        if !recycles {
+            self.remove_spares();
+        }
+    }
+
+    /// Returns the size of the file system, if known.
+    pub(crate) fn disk(&self) -> Option<DiskSize> {
+        self.reserve.as_ref()?.disk()
+    }
+
+    /// Returns true if a segment is plaintext or under an earlier key. If none is, a power failure brings none back.
+    pub(crate) fn needs_rewrite(&mut self) -> io::Result<bool> {
+        for number in list_segments(&self.directory).map_err(|fault| io::Error::other(fault.to_string()))? {
+            if self.segment(number)?.content.needs_rewrite() {
+                return Ok(true);
+            }
+        }
+        self.directory_handle.sync_all().map(|()| false)
+    }
+
+    pub(crate) fn remove_spares(&mut self) {
+        self.spares.drain(..).for_each(|(spare, _)| drop(fs::remove_file(spare)));
+    }
+
+    /// Returns the disk usage of segments and spares.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.open.values().map(|segment| segment.bytes).chain(self.spares.iter().map(|(_, bytes)| *bytes)).sum()
+    }
+
+    fn path(&self, segment: u64) -> PathBuf {
+        segment_path(&self.directory, segment)
+    }
+
+    fn create_segment(&mut self, segment: u64, bytes: u64) -> io::Result<()> {
+        let path = self.path(segment);
+        let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).clone();
+        let is_direct = self.writes_through && !self.keys.is_enabled();
+        let bytes = if is_direct { bytes.next_multiple_of(BLOCK_BYTES as u64) } else { self.keys.file_bytes(bytes) };
+        let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
+        if spare.is_none() {
+            // The spares have an obsolete size.
+            let handles: Vec<File> = self.spares.iter().filter_map(|(spare, _)| File::open(spare).ok()).collect();
+            self.remove_spares();
+            handles.into_iter().for_each(|handle| self.close_removed(handle));
+        }
+        let source = spare.as_ref().unwrap_or(&path);
+        let prepare = |file: File| {
+            let mut content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
+            if spare.is_none() {
+                allocate(content.file(), bytes)?;
+            }
+            // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
+            content.start_anew()?;
+            if spare.is_none() || self.keys.is_enabled() {
+                content.file().sync_all()?;
+            }
+            Ok(content)
+        };
+        // A partly allocated segment is unusable.
+        let content = options.open(source).and_then(prepare).inspect_err(|_| drop(fs::remove_file(source)))?;
+        if let Some(spare) = &spare {
+            fs::rename(spare, &path)?;
+        }
+        if !is_direct {
+            self.directory_handle.sync_all()?;
+        }
+        let filled = if spare.is_some() { bytes } else { 0 };
+        self.open.insert(segment, Segment { content, bytes, filled, is_unused: true, is_direct, watch: Watch::Unseen });
+        Ok(())
+    }
+
+    fn segment(&mut self, segment: u64) -> io::Result<&mut Segment> {
+        match self.open.entry(segment) {
+            std::collections::btree_map::Entry::Occupied(opened) => Ok(opened.into_mut()),
+            std::collections::btree_map::Entry::Vacant(vacant) => {
+                let file = OpenOptions::new().read(true).write(true).open(segment_path(&self.directory, segment))?;
+                let metadata = file.metadata()?;
+                let (bytes, watch) = (metadata.len(), Watch::seen(&metadata));
+                let content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
+                Ok(vacant.insert(Segment { content, bytes, filled: bytes, is_unused: false, is_direct: false, watch }))
+            }
+        }
+    }
+
+    fn recycle_or_remove(&mut self, segment: u64) -> io::Result<()> {
+        let is_lost = self.is_lost(segment)?;
+        let opened = self.segment(segment)?;
+        let (bytes, is_current) = (opened.bytes, opened.content.is_current() && !is_lost);
+        let removed = self.open.remove(&segment);
+        self.output.take_if(|(active, _)| *active == segment);
+        let path = self.path(segment);
+        if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
+            fs::remove_file(path)?;
+            self.close_removed(removed);
+            return Ok(());
+        }
+        let spare = path.with_extension("spare");
+        fs::rename(path, &spare)?;
+        self.spares.push((spare, bytes));
+        Ok(())
+    }
+
+    /// Closes a removed file. That frees its blocks, which is slow, so another thread does it unless the space or the
+    /// erasure is needed now.
+    fn close_removed(&self, file: impl Send + 'static) {
+        if self.recycles && self.thread.is_some() {
+            // If no thread can be started, it happens here.
+            let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(file));
+        }
+    }
+
+    /// Makes a new segment the active one.
+    fn activate(&mut self, segment: u64) -> io::Result<()> {
+        self.output = None;
+        // Without a free descriptor, the segment is written through the page cache and on this thread.
+        let output = self.writes_through.then(|| SegmentOutput::open(&self.path(segment)).ok()).flatten();
+        let directory = Arc::clone(&self.directory_handle);
+        let opened = self.segment(segment)?;
+        match &output {
+            _ if !opened.is_direct => {}
+            Some(_) => self.queued.push(Operation::SyncAll(directory)),
+            None => directory.sync_all()?,
+        }
+        self.segment(segment)?.is_unused = false;
+        self.output = output.map(|output| (segment, output));
+        Ok(())
+    }
+
+    /// Writes and zero-fills ahead, so that the next fsyncs need no metadata update.
+    fn write_segment(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if self.segment(segment)?.is_unused {
+            self.activate(segment)?;
+        }
+        self.average_write_bytes = (self.average_write_bytes * (AVERAGE_WRITES - 1) + bytes) / AVERAGE_WRITES;
+        let prefill_bytes = if self.average_write_bytes.max(bytes) < LARGE_BYTES { PREFILL_BYTES } else { 0 };
+        let opened = self.segment(segment)?;
+        opened.watch.on_written();
+        let zeros = opened.extend_filled(opened.content.extent(offset, bytes)?.end, prefill_bytes);
+        let is_direct = opened.is_direct;
+        if let Some((_, output)) = self.output.as_mut().filter(|(active, _)| *active == segment && is_direct) {
+            self.queued.push(output.write(offset, parts)?);
+            self.queued.extend((!zeros.is_empty()).then(|| output.zero_fill(zeros)));
+            return Ok(());
+        }
+        self.perform_queued()?;
+        let content = &mut self.segment(segment)?.content;
+        content.file().write_all_at(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
+        match parts {
+            [only] => content.write(offset, only).map(drop),
+            _ => content.write(offset, &parts.concat()).map(drop),
+        }
+    }
+
+    fn sync_segment(&mut self, segment: u64) -> io::Result<()> {
+        if let Some((_, output)) = self.output.as_ref().filter(|(active, _)| *active == segment) {
+            self.queued.push(Operation::SyncData(output.file()));
+            return if self.is_deferring { Ok(()) } else { self.perform_queued() };
+        }
+        self.perform_queued()?;
+        let start = Instant::now();
+        let result = self.segment(segment)?.content.file().sync_data();
+        self.observe(Performed { result, sync_latencies: vec![start.elapsed()] })
+    }
+
+    fn perform_queued(&mut self) -> io::Result<()> {
+        let performed = perform(std::mem::take(&mut self.queued));
+        self.observe(performed)
+    }
+
+    fn observe(&mut self, performed: Performed) -> io::Result<()> {
+        for latency in performed.sync_latencies {
+            self.fsync_latency.observe(latency);
+            self.offload.observe_sync(latency, Instant::now());
+        }
+        performed.result
+    }
+
+    fn quarantine_segment(&mut self, segment: u64, reason: &str) -> io::Result<()> {
+        self.open.remove(&segment);
+        let target = self.directory.join("quarantine");
+        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&target)?;
+        let name = format!("{segment:016}");
+        fs::write(target.join(format!("{name}.txt")), format!("{reason}\n"))?;
+        fs::rename(self.path(segment), target.join(format!("{name}.log")))?;
+        self.directory_handle.sync_all()
+    }
+}
+
+impl Segment {
+    /// Accounts for a write up to `end`. Returns the range after it to zero-fill, of at most `prefill_bytes`.
+    fn extend_filled(&mut self, end: u64, prefill_bytes: u64) -> Range<u64> {
+        if end <= self.filled {
+            return end..end;
+        }
+        self.filled = (end + prefill_bytes).next_multiple_of(BLOCK_BYTES as u64).min(self.bytes).max(end);
+        end..if prefill_bytes > 0 { self.filled } else { end }
+    }
+}
+
+impl WalFiles for WalDir {
+    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
+        self.create_segment(segment, bytes).map_err(|error| to_file_error(&error))
+    }
+
+    fn release_reserve(&mut self, bytes: u64) -> bool {
+        self.reserve.as_mut().map(|reserve| reserve.release(bytes)).is_some()
+    }
+
+    fn has_room(&mut self, segment: u64, offset: u64, bytes: usize) -> bool {
+        let fits = |opened: &mut Segment| Ok(opened.content.extent(offset, bytes)?.end <= opened.bytes);
+        self.segment(segment).and_then(fits).unwrap_or(false)
+    }
+
+    fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
+        self.segment(segment)
+            .and_then(|opened| opened.content.unreadable_bytes())
+            .map_err(|error| to_file_error(&error))
+    }
+
+    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        self.write_parts(segment, offset, &[bytes])
+    }
+
+    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> Result<(), FileError> {
+        self.write_segment(segment, offset, parts).map_err(|error| to_file_error(&error))
+    }
+
+    fn sync(&mut self, segment: u64) -> Result<(), FileError> {
+        self.sync_segment(segment).map_err(|error| to_file_error(&error))
+    }
+
+    fn defer(&mut self, bytes: usize) -> bool {
+        self.is_deferring = self.thread.is_some() && self.offload.offloads(bytes, Instant::now());
+        self.is_deferring
+    }
+
+    fn submit_deferred(&mut self) {
+        self.is_deferring = false;
+        if let Some(thread) = &mut self.thread {
+            thread.submit(std::mem::take(&mut self.queued));
+        }
+    }
+
+    fn discard_deferred(&mut self) {
+        self.is_deferring = false;
+        self.queued.clear();
+    }
+
+    fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
+        let Some(performed) = self.thread.as_mut().and_then(WalThread::take_result) else { return Poll::Pending };
+        Poll::Ready(self.observe(performed).map_err(|error| to_file_error(&error)))
+    }
+
+    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
+        self.segment(segment)
+            .and_then(|opened| opened.content.salvage(offset, into))
+            .map_err(|error| to_file_error(&error))
+    }
+
+    fn close(&mut self, segment: u64, bytes: u64) {
+        let Ok(opened) = self.segment(segment) else { return };
+        let Ok(Some(size)) = opened.content.size_for(bytes) else { return };
+        // If truncation fails, the space is freed when the segment is removed.
+        if size < opened.bytes / TRUNCATE_DIVISOR && opened.content.file().set_len(size).is_ok() {
+            opened.bytes = size;
+            opened.watch.on_resized();
+        }
+    }
+
+    fn remove(&mut self, segment: u64) {
+        // On failure, the segment is removed at the next start.
+        let _result = self.recycle_or_remove(segment);
+    }
+
+    fn quarantine(&mut self, segment: u64, reason: &str) {
+        let _result = self.quarantine_segment(segment, reason);
+    }
+
+    fn recorded_extent(&mut self) -> Option<WalExtent> {
+        lock(self.manifest.as_ref()?).extent()
+    }
+
+    fn record_extent(&mut self, extent: WalExtent) {
+        self.manifest.iter().for_each(|manifest| lock(manifest).record_extent(extent));
+    }
+
+    fn take_changes(&mut self) -> Vec<(u64, SegmentChange)> {
+        self.find_changes()
+    }
+
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
+        list_segments(&self.directory)
+    }
+}
+
+pub(crate) fn segment_path(directory: &Path, segment: u64) -> PathBuf {
+    directory.join(format!("{segment:016}.log"))
+}
+
+pub(crate) fn list_segments(directory: &Path) -> Result<Vec<u64>, FileError> {
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| to_file_error(&error))? {
+        let name = entry.map_err(|error| to_file_error(&error))?.file_name();
+        numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
+    }
+    Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use natsfleet_streams::raft::{MultiRaft, RaftConfig, Ready};
+
+    use super::*;
+
+    fn temp_dir(name: &str) -> PathBuf {
+        let directory = std::env::temp_dir().join(format!("wal-dir-{name}-{}", std::process::id()));
+        let _removed = fs::remove_dir_all(&directory);
+        directory
+    }
+
+    #[test]
+    fn group_survives_restart() {
+        let directory = temp_dir("again");
+        let mut indexes = Vec::new();
+        for round in 0u8..3 {
+            let files = WalDir::open(&directory, Keys::default()).unwrap();
+            let mut settings = RaftConfig::new(1, 7 + u64::from(round));
+            settings.segment_bytes = 1 << 16;
+            let (mut raft, recovered) = MultiRaft::open(files, settings, 1).unwrap();
+            assert_eq!(recovered.len(), usize::from(round > 0));
+            match recovered.first() {
+                Some(recovered) => raft.start(recovered.group, 0, 1),
+                None => raft.create(5, &[raft.peer_id()], 1),
+            }
+            let mut ready = Ready::default();
+            raft.ready(2, &mut ready);
+            assert_eq!(ready.committed.len(), usize::from(round) * 100);
+            for at in 0..100 {
+                indexes.push(raft.propose(5, vec![round; 1000 + at], 3).unwrap());
+                raft.ready(4, &mut ready);
+            }
+            assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), indexes);
+            assert!(ready.notices.is_empty(), "{:?}", ready.notices);
+        }
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn background_writes_survive_restart() {
+        let directory = temp_dir("background");
+        let settings = RaftConfig { segment_bytes: 300_001, segments_kept: 100, ..RaftConfig::new(1, 7) };
+        let mut files = WalDir::open(&directory, Keys::default()).unwrap();
+        files.write_through(true);
+        files.start_thread(|| {}).unwrap();
+        let (mut raft, _) = MultiRaft::open(files, settings.clone(), 1).unwrap();
+        raft.create(5, &[raft.peer_id()], 1);
+        let entries: Vec<Vec<u8>> = (1..30).map(|at| vec![at; [70_001, 3, 400_000][usize::from(at) % 3]]).collect();
+        let (mut ready, mut in_background) = (Ready::default(), 0);
+        for (now_ns, entry) in (0..).step_by(30_000_000).zip(&entries) {
+            raft.ready(now_ns, &mut ready);
+            while raft.is_writing() {
+                in_background += 1;
+                raft.files().wait_for_write(Duration::MAX);
+                raft.ready(now_ns, &mut ready);
+            }
+            raft.propose(5, entry.clone(), now_ns).unwrap();
+        }
+        // The last entry is never written.
+        let written = &entries[..entries.len() - 1];
+        assert!(in_background >= 18, "{in_background}");
+        assert!(ready.committed.iter().map(|entry| &*entry.data).eq(written));
+        drop(raft);
+
+        let (mut raft, _) = MultiRaft::open(WalDir::open(&directory, Keys::default()).unwrap(), settings, 1).unwrap();
+        raft.start(5, 0, 1);
+        let mut ready = Ready::default();
+        raft.ready(2, &mut ready);
+        assert!(ready.committed.iter().map(|entry| &*entry.data).eq(written));
+        assert_eq!(ready.notices, []);
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn segment_files_are_reused() {
+        let directory = temp_dir("spares");
+        let mut files = WalDir::open(&directory, Keys::default()).unwrap();
+        files.create(1, 8192).unwrap();
+        files.write(1, 100, b"old").unwrap();
+        files.remove(1);
+        files.create(2, 8192).unwrap();
+        let mut into = [0; 3];
+        assert_eq!((files.read(2, 100, &mut into), &into), (Ok(3), b"old"));
+        assert_eq!(files.list(), Ok(vec![2]));
+        files.quarantine(2, "for a test");
+        assert_eq!(files.list(), Ok(Vec::new()));
+        assert!(directory.join("quarantine").join(format!("{:016}.log", 2)).exists());
+        fs::remove_dir_all(directory).unwrap();
+    }
+}

@@ -1,0 +1,198 @@
+//! The Raft side of the worker loop: proposes entries, persists them and handles the resulting `Ready`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use natsfleet_streams::entry;
+use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
+
+use crate::exchange::events::unavailable;
+use crate::interface::RoleName;
+use crate::interface::{Incident, IncidentKind};
+use crate::interface::{OperationReply, Reply, StreamEvent};
+use crate::replication::status;
+use crate::storage::wal::{describe_corruption, META};
+use crate::worker::StreamWorker;
+
+/// The worker blocks on a write that takes longer. Its heartbeats then stop, and other nodes take over its groups.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+impl StreamWorker {
+    /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
+    pub(super) fn start_wal_thread(&mut self) {
+        let exchange = Arc::clone(&self.exchange);
+        if let Err(error) = self.raft.files().start_thread(move || exchange.wake_worker()) {
+            self.events.warn(format!("the WAL thread could not be started, so streams wait for each fsync: {error}"));
+        }
+    }
+
+    /// Like `commit`, but returns only when no write is in flight.
+    pub(super) fn commit_and_wait(&mut self) {
+        self.commit();
+        while self.raft.is_writing() && self.state != super::State::Halted {
+            self.raft.files().wait_for_write(STALL_MAX);
+            self.commit();
+        }
+    }
+
+    /// Writes all pending entries with one fsync, or leaves them for the next write if one is in flight. Applies the
+    /// entries that are committed.
+    pub(super) fn commit(&mut self) {
+        let is_stalled = self.raft.files().writing_for().is_some_and(|duration| duration > STALL_MAX);
+        if self.raft.files().wait_for_write(if is_stalled { Duration::MAX } else { Duration::ZERO }) {
+            self.exchange.release_taken();
+            self.stall_timer.on_write_end();
+        }
+        self.proposer.propose_all(&mut self.raft, &mut self.replicas);
+        self.run_maintenance();
+        let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
+        self.raft.tick(now_ns);
+        self.raft.take_early_packets(now_ns, &mut ready.packets);
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        // Send output that does not depend on the fsync first.
+        self.replicas.flush_outgoing(&self.exchange);
+        self.raft.ready(now_ns, &mut ready);
+        // Peers are waiting for acks of the entries just persisted.
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        self.replicas.flush_outgoing(&self.exchange);
+        let is_writing = self.raft.is_writing();
+        if is_writing {
+            self.stall_timer.on_writing(self.raft.writing_bytes());
+        } else {
+            self.exchange.release_taken();
+            self.stall_timer.on_write_end();
+        }
+        if !self.raft.has_unsynced_removals() {
+            self.lifecycle.delete_removed_files(&self.raft);
+        }
+        if let Some(stamp) = self.stamp.take_if(|_| self.raft.fault().is_none() && !is_writing) {
+            // If this fails the old stamp stays, which at worst costs another rejoin.
+            let _renewed = stamp.renew();
+        }
+        let applied: usize = ready.committed.iter().map(|entry| entry.data.len()).sum();
+        self.handle_ready(&mut ready);
+        self.space.on_applied(&mut self.raft, &self.replicas, &mut self.checkpoints, applied as u64);
+        self.ready = ready;
+    }
+
+    fn handle_ready(&mut self, ready: &mut Ready) {
+        for snapshot in ready.snapshots.drain(..) {
+            match snapshot {
+                SnapshotEvent::ChunkRequested { group: META, to, number } => {
+                    self.meta.send_chunk(&mut self.raft, to, number)
+                }
+                SnapshotEvent::Aborted { group: META, to } => self.meta.drop_snapshot(to),
+                SnapshotEvent::ChunkReceived { group: META, index, number, last, data } => {
+                    self.meta.receive_chunk(&mut self.raft, (index, number), last, &data);
+                }
+                _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
+            }
+        }
+        for CommittedEntry { group, index, term, data } in ready.committed.drain(..) {
+            if group == META {
+                let replaced = self.meta.on_committed(index, term);
+                self.events.fail_requests(replaced);
+                self.events.push([StreamEvent::MetaEntryCommitted { index, data: data.to_vec() }]);
+                continue;
+            }
+            if !entry::is_supported(&data) {
+                self.state = super::State::Halted;
+                return self.events.report_incident(group, Incident { index, ..IncidentKind::UnknownFormat.bare() });
+            }
+            if !self.can_apply(group, index, &data) {
+                continue;
+            }
+            self.replicas.apply(group, index, &data);
+            self.scrubber.on_applied(&self.raft, &mut self.replicas, group, data.len());
+            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, data.len());
+            if let Some(data) = Arc::into_inner(data) {
+                self.replicas.recycle_buffer(data);
+            }
+        }
+        self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
+        for (group, role) in ready.roles.drain(..) {
+            // The next `Ready` reports that a stopped replica has stepped down.
+            if role != Role::Leader || !self.replicas.get(group).is_some_and(|replica| replica.is_stopped()) {
+                self.handle_role_change(group, role);
+            }
+        }
+        for (_, request_id, index) in ready.reads.drain(..) {
+            self.events
+                .respond(request_id, index.map(|_| Reply::Operation(OperationReply::Done(()))).ok_or_else(unavailable));
+        }
+        self.checkpoints.enqueue(ready.needs_checkpoint.drain(..));
+        self.events.push(ready.members.drain(..).map(|change| {
+            let nodes = change.voters.iter().map(|peer| peer.node).collect();
+            StreamEvent::MembershipChanged { group: change.group, change_id: change.change_id, nodes }
+        }));
+        ready.notices.drain(..).for_each(|notice| self.handle_notice(&notice));
+    }
+
+    /// Stops the group at an entry that its stream cannot apply. A restart tries again, with a later release perhaps.
+    fn can_apply(&mut self, group: u32, index: u64, data: &[u8]) -> bool {
+        let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.stream().applied() < index) else {
+            return true;
+        };
+        if replica.is_stopped() {
+            return false;
+        }
+        let Err(reason) = replica.stream().check_entry(data) else { return true };
+        replica.stop();
+        self.raft.stop(group, index - 1, self.clock.elapsed_ns());
+        self.direct_gets.remove(&mut self.replicas, group);
+        self.events.report_incident(group, Incident { index, reason, ..IncidentKind::Stopped.bare() });
+        self.events.report_incident(group, IncidentKind::Unreadable.bare());
+        false
+    }
+
+    fn handle_notice(&mut self, notice: &Notice) {
+        self.reencryption.on_notice(notice);
+        match *notice {
+            Notice::WriteFailed(_) | Notice::Resumed => self.space.report_failure(&self.raft),
+            Notice::Recovered { group, last } => {
+                self.events.report_incident(group, Incident { last, ..IncidentKind::Recovered.bare() })
+            }
+            Notice::Diverged { group: META } => self.events.report_incident(META, IncidentKind::Diverged.bare()),
+            Notice::Diverged { group } => {
+                self.lifecycle.mark_diverged(group);
+                self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
+            }
+            Notice::Restarted { .. } => self.scrubber.restart_all(&self.replicas),
+            Notice::Quarantined { .. } => {
+                self.events.report_incident(
+                    META,
+                    Incident {
+                        reason: describe_corruption(notice).unwrap_or_default(),
+                        path: "log/quarantine".into(),
+                        ..IncidentKind::Quarantined.bare()
+                    },
+                );
+            }
+            _ => self.events.push(describe_corruption(notice).map(|text| StreamEvent::StorageWarning { text })),
+        }
+    }
+
+    pub(super) fn handle_role_change(&mut self, group: u32, role: Role) {
+        let role = if role == Role::Leader && self.must_wait_to_lead(group) { Role::Follower(None) } else { role };
+        let is_leader = role == Role::Leader;
+        if group == META {
+            if !is_leader {
+                let request_ids = self.meta.take_pending_requests();
+                self.events.fail_requests(request_ids);
+            }
+        } else if self.replicas.contains(group) {
+            self.replicas.set_leader(group, is_leader);
+            self.scrubber.restart(&self.replicas, group);
+        } else {
+            // `open_stream` reports the role.
+            return;
+        }
+        let leader = status::leader(&self.raft, Some(role));
+        let role = match role {
+            Role::Leader => RoleName::Leader,
+            Role::Follower(_) => RoleName::Follower,
+            Role::NonMember => RoleName::NonMember,
+        };
+        self.events.push([StreamEvent::RoleChanged { group, role, leader, term: self.raft.term(group) }]);
+    }
+}

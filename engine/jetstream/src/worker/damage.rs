@@ -1,0 +1,47 @@
+//! Connects scrubbing, repairs and rebuilds with the rest of the worker.
+
+use natsfleet_streams::raft::Role;
+
+use crate::worker::StreamWorker;
+
+impl StreamWorker {
+    pub(super) fn handle_scrub_message(&mut self, sender: &[u8], message: &[u8]) {
+        let can_send = self.exchange.accepts_packets();
+        if self.repairs.handle_message(&self.raft, &mut self.replicas, sender, message, can_send) {
+            return;
+        }
+        for group in self.scrubber.handle_message(&self.raft, &mut self.replicas, sender, message) {
+            let reason = if self.replicas.damaged().contains(&group) {
+                "its content differs from that of the other replicas"
+            } else if self.repairs.wanting_rebuild().any(|other| other == group) {
+                "its content is damaged, and the other replicas cannot supply the single messages"
+            } else {
+                continue;
+            };
+            if self.lifecycle.rebuild(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, reason) {
+                self.replicas.clear_damaged(group);
+                self.repairs.restart(group);
+            }
+        }
+    }
+
+    /// Returns whether a newly elected replica has yet to apply entries of earlier terms, for lack of a message.
+    pub(super) fn must_wait_to_lead(&self, group: u32) -> bool {
+        self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && replica.stream().stall().is_some())
+    }
+
+    pub(super) fn run_repairs(&mut self) {
+        if self.replicas.repairing().is_empty() {
+            return;
+        }
+        for group in self.repairs.run(&mut self.raft, &mut self.replicas, &mut self.transfers) {
+            // The resumed entries may have erased messages or freed blocks.
+            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, 0);
+            let is_waiting =
+                self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped());
+            if is_waiting && self.raft.role(group) == Some(Role::Leader) && !self.must_wait_to_lead(group) {
+                self.handle_role_change(group, Role::Leader);
+            }
+        }
+    }
+}

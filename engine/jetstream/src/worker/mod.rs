@@ -1,0 +1,447 @@
+//! The stream worker: the thread that owns the WAL, all streams and their consumers.
+//!
+//! Each iteration takes all pending input, builds one log entry per stream, writes and fsyncs the WAL once, applies
+//! committed entries, and passes the responses and deliveries to the forwarding thread as a batch. The next batch
+//! accumulates during the fsync. A large write runs on the WAL thread, and iterations continue meanwhile.
+//!
+//! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
+
+mod commit;
+mod config;
+mod damage;
+mod file_checks;
+mod lifecycle;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod tracing;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::role_link::stream_input;
+use natsfleet_core::role_link::trace::TRACED_PUBLISH;
+use natsfleet_streams::entry::InboundMessage;
+use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
+use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
+
+pub use self::config::NodeConfig;
+use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::exchange::Exchange;
+use crate::maintenance::checkpoints::Checkpoints;
+use crate::maintenance::disk_space::DiskSpace;
+use crate::maintenance::reencryption::Reencryption;
+use crate::maintenance::repairs::Repairs;
+use crate::maintenance::scrub::Scrubber;
+use crate::replicas::direct_gets::DirectGets;
+use crate::replicas::led_usage::LedUsage;
+use crate::replicas::proposer::Proposer;
+use crate::replicas::table::Replicas;
+use crate::replication::leader_transfer::LeaderTransfers;
+use crate::replication::membership::MembershipChanges;
+use crate::replication::meta::MetaGroup;
+use crate::replication::peers::Peers;
+use crate::replication::snapshot_transfer::SnapshotTransfers;
+use crate::storage::directories::StreamDirs;
+use crate::storage::manifest::Manifest;
+use crate::storage::reserve::{Reserve, DISK_FULL};
+use crate::storage::stall::{StallGauge, StallTimer};
+use crate::storage::stamp::Stamp;
+use crate::storage::wal::{Raft, WalSize, META};
+use crate::storage::wal_files::WalDir;
+use crate::worker::file_checks::{FileChecks, RepairContext};
+use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
+use natsfleet_driver::StreamExchange;
+
+/// Retry interval for deferred work.
+const RETRY_NS: u64 = 500_000_000;
+/// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
+/// The coordinator of the stream worker thread.
+pub(crate) struct StreamWorker {
+    exchange: Arc<Exchange>,
+    clock: Clock,
+    events: Arc<EventQueue>,
+    raft: Raft,
+    /// Kept between iterations to reuse its buffers.
+    ready: Ready,
+    peers: Peers,
+    replicas: Replicas,
+    proposer: Proposer,
+    direct_gets: DirectGets,
+    api_reads: ApiReads,
+    lifecycle: Lifecycle,
+    meta: MetaGroup,
+    snapshots: SnapshotTransfers,
+    membership: MembershipChanges,
+    transfers: LeaderTransfers,
+    space: DiskSpace,
+    stall_timer: StallTimer,
+    checkpoints: Checkpoints,
+    scrubber: Scrubber,
+    repairs: Repairs,
+    reencryption: Reencryption,
+    file_checks: FileChecks,
+    /// Held until it is renewed after the first WAL write.
+    stamp: Option<Stamp>,
+    /// When `run_maintenance` next retries deferred work.
+    retry_due_ns: u64,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    /// The thread checkpoints all streams and exits.
+    Stopping,
+    /// An entry has an unknown format. The thread exits without further writes.
+    Halted,
+}
+
+impl StreamWorker {
+    /// Opens and recovers the node's WAL.
+    pub(crate) fn open(
+        exchange: Arc<Exchange>,
+        clock: Clock,
+        events: Arc<EventQueue>,
+        node: &NodeConfig,
+    ) -> std::io::Result<Self> {
+        let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
+        let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest));
+        dirs.check_versions()?;
+        let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
+        files.manifest = Some(Arc::clone(&manifest));
+        files.write_through(node.sync_interval.is_zero());
+        let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
+        let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
+        let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
+        let settings = RaftConfig {
+            sync_interval_ns: node.sync_interval.as_nanos() as u64,
+            segment_bytes: wal_size.segment_bytes,
+            ..RaftConfig::new(node.number, seed)
+        };
+        let opened = MultiRaft::open(files, settings, 0);
+        let (mut raft, recovered) = opened.map_err(|fault| std::io::Error::other(fault.to_string()))?;
+        let stamp = Stamp::new(&node.directory);
+        if stamp.is_copied() && raft.is_shared() {
+            raft.renew_identity(0);
+            events.warn("the store is a copy; its replicas rejoin their groups under new peer ids".into());
+        }
+        let is_wal_damaged = raft.distrust_damaged_sole_voters(0);
+        let recovered = recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
+        // Raft was opened at time zero, so the time spent on recovery must not count towards its timeouts.
+        let clock = clock.restarted();
+        let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
+        let meta = MetaGroup::recover(&mut raft, is_wal_damaged, clock, Arc::clone(&events));
+        Ok(Self {
+            file_checks: FileChecks::start(&raft, manifest, dirs.clone(), clock, Arc::clone(&events)),
+            raft,
+            ready: Ready::default(),
+            replicas: Replicas::new(clock, Arc::clone(&events)),
+            proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
+            direct_gets: DirectGets::new(clock, Arc::clone(&events)),
+            api_reads: ApiReads::new(clock),
+            lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
+            meta,
+            reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
+            repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
+            membership: MembershipChanges::default(),
+            transfers: LeaderTransfers::new(clock),
+            space: DiskSpace::new(clock, Arc::clone(&events)),
+            stall_timer: StallTimer::new(clock),
+            checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
+            scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
+            stamp: Some(stamp),
+            retry_due_ns: 0,
+            state: State::Running,
+            peers,
+            exchange,
+            clock,
+            events,
+        })
+    }
+
+    /// Returns the peer ID that this node uses in new groups.
+    pub(crate) fn peer_id(&self) -> PeerId {
+        self.raft.peer_id()
+    }
+
+    /// Returns true if the meta group was recovered from the WAL.
+    pub(crate) fn has_meta_group(&self) -> bool {
+        self.meta.awaits_state()
+    }
+
+    /// Returns the stream groups that have WAL entries or files on this node.
+    pub(crate) fn local_groups(&self) -> std::io::Result<BTreeSet<u32>> {
+        self.lifecycle.local_groups()
+    }
+
+    pub(crate) fn api_counts(&self) -> AnsweredCounts {
+        self.api_reads.counts()
+    }
+
+    pub(crate) fn led_usage(&self) -> LedUsage {
+        self.replicas.quotas().led_usage().clone()
+    }
+
+    pub(crate) fn stall_gauge(&self) -> StallGauge {
+        self.stall_timer.gauge()
+    }
+
+    /// Runs until stopped.
+    pub(crate) fn run(&mut self) {
+        self.start_wal_thread();
+        while self.state == State::Running {
+            let timeout = self.timeout().into_iter().chain(natsfleet_driver::allocator::release_unused()).min();
+            self.run_once(timeout);
+            if self.replicas.memory_budget().take_shrunk() {
+                natsfleet_driver::allocator::trim();
+            }
+        }
+        if self.state == State::Stopping {
+            self.close();
+        }
+    }
+
+    /// Runs one iteration, waiting up to `timeout` for input.
+    fn run_once(&mut self, timeout: Option<Duration>) {
+        let inbox = self.exchange.take(timeout);
+        self.stall_timer.on_iteration_start();
+        self.replicas.read_clock();
+        self.replicas.measure_output(&self.exchange);
+        if inbox.stop {
+            self.state = State::Stopping;
+        }
+        self.direct_gets.renew(self.exchange.has_output_backlog());
+        for messages in inbox.intake {
+            self.dispatch(&messages);
+            self.exchange.recycle(messages);
+        }
+        for request in inbox.requests {
+            self.execute(request);
+        }
+        self.tick_streams();
+        // Deliver committed messages without waiting for the next fsync.
+        self.replicas.deliver(&self.raft, self.exchange.is_congested());
+        self.direct_gets.advance(&mut self.raft, &mut self.replicas);
+        self.commit();
+        if self.state != State::Halted {
+            self.direct_gets.advance(&mut self.raft, &mut self.replicas);
+        }
+        self.replicas.deliver(&self.raft, self.exchange.is_congested());
+        let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+        self.api_reads.advance(ctx, &self.exchange);
+        self.replicas.flush_outgoing(&self.exchange);
+        self.stall_timer.on_iteration_end();
+    }
+
+    /// Returns how long the worker may sleep if no input arrives.
+    fn timeout(&mut self) -> Option<Duration> {
+        if self.replicas.has_work() || self.proposer.has_work(&self.raft) {
+            return Some(Duration::ZERO);
+        }
+        let deadline = self
+            .replicas
+            .next_due()
+            .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
+        let deadlines =
+            self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
+        let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns());
+        let deadlines =
+            deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
+        deadline.into_iter().chain(deadlines).min()
+    }
+
+    fn dispatch(&mut self, messages: &[u8]) {
+        for (tag, batch) in stream_input::runs(messages) {
+            let group = tag >> stream_input::KIND_BITS;
+            match InboundKind::from_tag(tag) {
+                _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
+                _ if tag == group << stream_input::KIND_BITS | stream_input::API_READ => {
+                    let ctx =
+                        ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+                    self.api_reads.receive(ctx, group, batch)
+                }
+                Some(InboundKind::Publish) => self.publish(group, batch),
+                Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
+                Some(InboundKind::DirectGet) => {
+                    self.direct_gets.receive(&mut self.raft, &mut self.replicas, group, batch)
+                }
+                Some(InboundKind::Packet) => {
+                    let now_ns = self.clock.elapsed_ns();
+                    for record in stream_input::records(batch) {
+                        match record.reply {
+                            [] => self.raft.step(record.payload, now_ns),
+                            sender => self.handle_scrub_message(sender, record.payload),
+                        }
+                    }
+                }
+                Some(InboundKind::Sourced) => self.receive_sourced(tag, batch),
+                Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
+                None => {}
+            }
+        }
+    }
+
+    fn publish(&mut self, group: u32, batch: &[u8]) {
+        if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
+            return self.replicas.reject_publishes(group, batch, &rejection);
+        }
+        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
+        if is_entry_full {
+            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        }
+    }
+
+    /// Runs the stream timers. Scheduled messages wait while their stream would reject a publish.
+    fn tick_streams(&mut self) {
+        for (group, due) in self.replicas.tick() {
+            let rejection = self.check_publish(group, due.records.len() as u64);
+            self.replicas.update(group, |stream, effects| match rejection {
+                None => effects.propose.extend(due.records),
+                Some(_) if due.is_retry => {}
+                Some(ApiError { description, .. }) => self
+                    .events
+                    .warn(format!("the schedules of stream {} are delayed: {description}", stream.setup().name)),
+            });
+        }
+    }
+
+    /// Dead letters need the same space and quota as publishes. Receipts need none.
+    fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
+        let now_ns = self.clock.wall_ns();
+        for stream_input::Record { payload, .. } in stream_input::records(batch) {
+            let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
+            let mut admitted = payload;
+            if rejection.as_ref().and_then(Option::as_ref).is_some_and(|error| !error.is(ErrorCode::StoreFailed)) {
+                // The origin may share the quota, and frees its part only as letters are stored.
+                let fits = |part: &&[u8]| self.check_publish(group, part.len() as u64).is_none();
+                if let Some(part) = dead_letter_prefixes(payload).take_while(fits).last() {
+                    (admitted, rejection) = (part, None);
+                }
+            }
+            let message = InboundMessage { payload: admitted, ..InboundMessage::default() };
+            self.replicas.update(group, |stream, out| match rejection.flatten() {
+                Some(error) => stream.reject_dead_letters(payload, &error, out),
+                None => stream.handle_inbound(InboundKind::DeadLetter, message, now_ns, out),
+            });
+        }
+    }
+
+    /// Returns an error if the stream cannot accept `bytes` of messages now.
+    fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
+        let replica = self.replicas.get(group).filter(|replica| replica.is_leader())?;
+        // The remaining WAL space is reserved for acks and for operations that free space.
+        let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
+        let stall = (replica.stream().backlog_bytes() > BACKLOG_BYTES_MAX).then(|| replica.stream().stall()).flatten();
+        let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
+        let fault = fault.or(stall.map(|cause| cause.to_string()));
+        let (account, config) = (replica.stream().setup().account, replica.stream().config());
+        let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
+        let mut rejection = self.replicas.quotas().check(account, config.num_replicas, storage, bytes);
+        if rejection.is_none() && storage == Storage::Memory {
+            let unapplied = (replica.queued_bytes() + self.raft.buffered_bytes(group)) as u64;
+            rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
+        }
+        if rejection.is_some() || bypasses_wal {
+            return rejection;
+        }
+        let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
+        let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
+        if !has_space && !lacks_quorum && !self.transfers.is_transferring(group) {
+            self.transfers.start(&self.raft, &mut self.replicas, group, 0);
+        }
+        fault
+            .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))
+            .map(|reason| ApiError::new(ErrorCode::StoreFailed, reason))
+    }
+
+    /// Passes deliveries to a mirror or source, as far as there is space for them.
+    fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
+        let group = tag >> stream_input::KIND_BITS;
+        let Some(error) = self.check_publish(group, batch.len() as u64) else {
+            return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
+        };
+        // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
+        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
+        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
+        let is_quota = !error.is(ErrorCode::StoreFailed);
+        let end =
+            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
+        let (admitted, rejected) = batch.split_at(end);
+        self.replicas.handle_inbound(InboundKind::Sourced, tag, admitted);
+        self.replicas.reject_sourced(group, rejected, &error);
+    }
+
+    /// Returns when `run_maintenance` next has work.
+    fn maintenance_due_ns(&self) -> Option<u64> {
+        let has_deferred =
+            self.membership.has_pending() || !self.replicas.damaged().is_empty() || self.lifecycle.has_diverged();
+        let due = has_deferred.then_some(self.retry_due_ns).into_iter().chain(self.snapshots.due_ns());
+        due.chain(self.scrubber.due_ns())
+            .chain(self.repairs.due_ns(&self.replicas))
+            .chain(self.transfers.due_ns())
+            .chain(self.space.due_ns())
+            .chain(self.checkpoints.due_ns())
+            .chain(self.reencryption.due_ns())
+            .chain([self.file_checks.due_ns()])
+            .min()
+    }
+
+    /// Runs deferred and background work.
+    fn run_maintenance(&mut self) {
+        let now_ns = self.clock.elapsed_ns();
+        if now_ns >= self.retry_due_ns {
+            self.retry_due_ns = now_ns + RETRY_NS;
+            self.membership.retry(&mut self.raft, self.clock.elapsed_ns());
+            self.scrubber.request_rebuilds(
+                &self.raft,
+                &mut self.replicas,
+                &mut self.transfers,
+                self.repairs.wanting_rebuild(),
+            );
+            self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
+        }
+        self.check_files(FileChecks::run);
+        self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
+        self.run_repairs();
+        self.snapshots.start_queued(&mut self.raft, &mut self.replicas, |raft, replicas, group, node| {
+            self.repairs.permits_snapshot(raft, replicas, group, node)
+        });
+        self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
+        self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
+        let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
+        self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
+    }
+
+    fn check_files(&mut self, check: fn(&mut FileChecks, RepairContext<'_>)) {
+        let Self { raft, replicas, lifecycle, snapshots, checkpoints, .. } = self;
+        check(&mut self.file_checks, RepairContext { raft, replicas, lifecycle, snapshots, checkpoints });
+    }
+
+    fn close(&mut self) {
+        self.direct_gets.close(&mut self.replicas);
+        self.replicas.cancel_pull_requests();
+        self.replicas.flush_outgoing(&self.exchange);
+        let logged = self.replicas.iter().filter(|(_, replica)| !replica.is_in_memory());
+        let group_ids: Vec<u32> = logged.map(|(group, _)| group).collect();
+        // Record the latest deliveries, so that they are not repeated after the restart.
+        for &group in &group_ids {
+            self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
+        }
+        self.commit_and_wait();
+        self.check_files(FileChecks::check_all);
+        for group in final_checkpoints(&self.replicas) {
+            self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
+        }
+        self.commit_and_wait();
+        self.raft.close(self.clock.elapsed_ns());
+        self.check_files(FileChecks::finish);
+    }
+}

@@ -1,0 +1,211 @@
+//! Dispatches the control plane's requests to the parts of the worker.
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_streams::api::{ApiError, AuditEncoder, StreamConfig, StreamSetup};
+use natsfleet_streams::formats::Format;
+use natsfleet_streams::raft::Role;
+use natsfleet_streams::stream::OpenError;
+
+use crate::exchange::events::unavailable;
+use crate::exchange::Request;
+use crate::interface::{Operation, OperationReply, Placement, Reply, StreamCounts};
+use crate::replicas::replica::Replica;
+use crate::replication::status;
+use crate::storage::wal::META;
+use crate::worker::StreamWorker;
+
+/// The outcome of an operation. There is no reply yet if the part that carries it out sends one later.
+type Outcome = Result<Option<OperationReply>, ApiError>;
+
+fn store_failed(cause: String) -> ApiError {
+    ApiError::new(ErrorCode::StoreFailed, cause)
+}
+
+impl StreamWorker {
+    pub(super) fn execute(&mut self, request: Request) {
+        match request {
+            Request::Operation { operation, id } => {
+                if let Some(result) = self.operate(operation, id).transpose() {
+                    self.events.respond(id, result.map(Reply::Operation));
+                }
+            }
+            Request::Command { group, command, id } => self.replicas.command(group, command, id),
+            Request::Query { group, query, id } => self.replicas.query(group, query, id),
+            Request::ResumeDelivery => self.replicas.deliver_all(),
+        }
+    }
+
+    /// Opens or creates a stream. A role event follows the response.
+    fn open_stream(
+        &mut self,
+        setup: StreamSetup,
+        config: StreamConfig,
+        placement: &Placement,
+        request_id: u64,
+    ) -> Outcome {
+        let group = setup.group;
+        if !self.replicas.contains(group) {
+            let Self { raft, replicas, checkpoints, .. } = self;
+            self.lifecycle.open(raft, replicas, checkpoints, setup, config, placement).map_err(|error| {
+                let code = if matches!(error, OpenError::Storage(_)) { 503 } else { 500 };
+                ApiError { code, ..ApiError::new(ErrorCode::StreamCreateFailed, error.to_string()) }
+            })?;
+        }
+        let replica = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?;
+        let role = if replica.is_in_memory() { Some(Role::Leader) } else { self.raft.role(group) };
+        if replica.stream().needs_repair() {
+            self.replicas.process_effects(group);
+        }
+        self.events.reply(request_id, OperationReply::Done(()));
+        role.into_iter().for_each(|role| self.handle_role_change(group, role));
+        Ok(None)
+    }
+
+    /// Prepares a memory stream for replication by moving it to files and creating its Raft group.
+    fn make_replicated(&mut self, group: u32) -> Result<(), String> {
+        self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        self.proposer.apply_memory_entries(&mut self.replicas);
+        let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_in_memory()) else {
+            return Ok(());
+        };
+        let (stream, applied) = self.lifecycle.copy_to_disk(group, replica)?;
+        self.handle_role_change(group, Role::Follower(None));
+        self.replicas.insert(group, Replica::new(stream));
+        let (me, now_ns) = (self.raft.peer_id(), self.clock.elapsed_ns());
+        self.raft.create(group, &[me], now_ns);
+        self.raft.start(group, applied, now_ns);
+        Ok(())
+    }
+
+    fn operate(&mut self, operation: Operation, request_id: u64) -> Outcome {
+        let now_ns = self.clock.elapsed_ns();
+        let status = |worker: &Self, group| status::group(&worker.raft, &worker.replicas, &worker.meta, group, now_ns);
+        let reply = |reply| Ok(Some(reply));
+        match operation {
+            Operation::OpenStream { setup, config, placement } => {
+                return self.open_stream(*setup, *config, &placement, request_id)
+            }
+            Operation::RemoveStream { group } => {
+                self.direct_gets.remove(&mut self.replicas, group);
+                self.lifecycle.remove(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, request_id);
+                self.checkpoints.reclaim_soon();
+                self.scrubber.restart(&self.replicas, group);
+                return Ok(None);
+            }
+            Operation::Quarantine { group, reason } => {
+                let Self { raft, replicas, snapshots, .. } = self;
+                self.lifecycle.retire(raft, replicas, snapshots, group, &reason).map_err(store_failed)?
+            }
+            Operation::Archive { group, first, last, bytes } => {
+                self.replicas.archive(group, (first, last), bytes, request_id);
+                return Ok(None);
+            }
+            Operation::Restore { group, entries } => {
+                self.check_publish(group, entries.len() as u64).map_or(Ok(()), Err)?;
+                self.replicas.restore(group, &entries, request_id);
+                return Ok(None);
+            }
+
+            Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
+            Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
+            Operation::ChangeMembers { group, change_id, nodes } => {
+                let refusal = |text| store_failed(format!("group {group} cannot be replicated: {text}"));
+                self.make_replicated(group).map_err(refusal)?;
+                self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns())
+            }
+            Operation::TransferLeadership { group, node } => {
+                self.transfers.start(&self.raft, &mut self.replicas, group, node)
+            }
+            Operation::ConfirmLeadership { group } => {
+                // On success, a later `Ready` carries the response.
+                return self.raft.read_index(group, request_id, now_ns).map(|()| None).map_err(|_| unavailable());
+            }
+            Operation::Rescue { group, quorum, for_ns } => self.raft.rescue(group, quorum, now_ns + for_ns),
+
+            Operation::CreateMeta {} => self.meta.create(&mut self.raft),
+            Operation::JoinMeta { nodes } => self.meta.join(&mut self.raft, &nodes),
+            Operation::LeaveMeta {} => self.raft.remove(META),
+            Operation::ProposeMeta { data } => {
+                self.meta.propose(&mut self.raft, data, request_id);
+                return Ok(None);
+            }
+            Operation::MetaStored { index, state } => self.meta.on_stored(&mut self.raft, index, state),
+            Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
+
+            Operation::SetFormat { version } => {
+                self.proposer.set_format(Format::from_version(version).unwrap_or(Format::NEWEST))
+            }
+            Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
+            Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
+            Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
+            Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
+            Operation::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes } => {
+                self.proposer.limit_uncommitted(uncommitted_bytes);
+                self.replicas.memory_budget().set_limit(streams_bytes);
+                natsfleet_driver::allocator::fit_to_memory(cache_bytes);
+            }
+            Operation::SetRemoteUsage { streams } => {
+                streams.into_iter().for_each(|(group, usage)| self.replicas.set_remote_usage(group, usage))
+            }
+            Operation::AwaitUsage {} => {
+                self.replicas.await_usage(request_id);
+                return Ok(None);
+            }
+
+            Operation::ConfigureReads { server, domain, seed, info_limit, request_limit } => {
+                self.api_reads.configure(AuditEncoder::new(server, domain, seed), info_limit, request_limit)
+            }
+            Operation::GrantReads(grant) => self.api_reads.grants_mut().add(*grant),
+            Operation::RevokeReads { account, stream, consumer } => {
+                self.api_reads.grants_mut().revoke(account, &stream, &consumer)
+            }
+
+            Operation::GroupStatus { group } => {
+                return reply(OperationReply::GroupStatus(status(self, group).ok_or(ErrorCode::StreamNotFound)?))
+            }
+            Operation::GroupStatuses { groups } => {
+                let statuses = groups.into_iter().filter_map(|group| Some((group, status(self, group)?)));
+                return reply(OperationReply::GroupStatuses(statuses.collect()));
+            }
+            Operation::Status {} => {
+                let status =
+                    status::node(&mut self.raft, &self.replicas, &self.meta, *self.direct_gets.counters(), now_ns);
+                return reply(OperationReply::Status(Box::new(status)));
+            }
+            Operation::Inspect {} => {
+                return reply(OperationReply::Inspect(status::unhealthy(&self.raft, &self.replicas, now_ns)))
+            }
+            Operation::EncryptionStatus {} => {
+                return reply(OperationReply::EncryptionStatus(self.reencryption.status()))
+            }
+            Operation::Counters {} => {
+                let counts = self.replicas.iter().map(|(group, replica)| {
+                    let stream = replica.stream();
+                    let consumer_count = stream.visible_consumers();
+                    (
+                        group,
+                        StreamCounts {
+                            messages: stream.messages(),
+                            bytes: stream.store().totals().bytes,
+                            consumer_count,
+                        },
+                    )
+                });
+                return reply(OperationReply::Counters(counts.collect()));
+            }
+            Operation::LocalUsage {} => {
+                return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))
+            }
+            Operation::StreamSizes { groups } => {
+                let sizes =
+                    groups.into_iter().filter_map(|group| Some((group, self.replicas.get(group)?.stream().bytes())));
+                return reply(OperationReply::StreamSizes(sizes.collect()));
+            }
+            Operation::StreamStates { groups } => {
+                let states = groups.into_iter().filter_map(|group| Some((group, self.replicas.state(group)?)));
+                return reply(OperationReply::StreamStates(states.collect()));
+            }
+        }
+        reply(OperationReply::Done(()))
+    }
+}

@@ -1,0 +1,139 @@
+//! Changes to a stream that this node leads.
+
+use serde::{Deserialize, Serialize};
+
+use super::{ConsumerConfig, ConsumerState, ConsumerView, StreamConfig};
+use crate::encoding::is_default;
+
+/// A change to a stream that this node leads. The reply follows once the change is committed.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum Command {
+    /// Replaces the stream's configuration.
+    Update {
+        config: Box<StreamConfig>,
+    },
+    /// Removes the messages that match `filter`: those below `seq`, or all but the last `keep`.
+    Purge {
+        #[serde(default)]
+        seq: u64,
+        #[serde(default)]
+        filter: String,
+        #[serde(default)]
+        keep: u64,
+    },
+    /// Removes one message, and overwrites it unless `no_erase` is set.
+    DeleteMessage {
+        seq: u64,
+        #[serde(default)]
+        no_erase: bool,
+    },
+    /// Creates or updates a consumer.
+    CreateConsumer {
+        name: String,
+        config: Box<ConsumerConfig>,
+        #[serde(default)]
+        created: String,
+    },
+    /// Deletes a consumer.
+    DeleteConsumer {
+        name: String,
+    },
+    /// Pauses a consumer, or resumes it if `pause_until` is empty or past.
+    Pause {
+        name: String,
+        #[serde(default)]
+        pause_until: String,
+    },
+    /// Restarts a consumer's delivery at `seq`, or after the ack floor if it is 0.
+    Reset {
+        name: String,
+        #[serde(default)]
+        seq: u64,
+    },
+    /// Sets a consumer's position from a backup.
+    SetState {
+        name: String,
+        state: Box<ConsumerState>,
+    },
+    /// Finishes a restored or imported batch: removes sequences and advances sources.
+    EndBatch {
+        #[serde(default)]
+        remove: Vec<SequenceRange>,
+        #[serde(default)]
+        sources: Vec<SourcePosition>,
+    },
+    /// Unpins the client of a priority group.
+    Unpin {
+        name: String,
+        group: String,
+    },
+    /// Tells the waiting pull requests of a deleted stream that their consumers are gone.
+    EndPulls {},
+    AttachSource(AttachSource),
+}
+
+/// The result of the command with the same name. The others have none.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum CommandReply {
+    Done(()),
+    Purge(PurgeResult),
+    CreateConsumer(Box<ConsumerView>),
+    Pause(PauseResult),
+    Reset(Box<ConsumerView>),
+    EndBatch(LoadResult),
+}
+
+/// Binds a deliver subject to the source with this `key`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AttachSource {
+    /// Identifies the source in notifications.
+    pub link: u64,
+    pub key: u64,
+    pub deliver: String,
+    pub identity: String,
+    /// The origin's name in `Nats-Stream-Source`.
+    pub label: String,
+    /// The origin sequence before the consumer's first delivery.
+    pub after_seq: u64,
+    /// The consumer has the `flow_control` ack policy.
+    pub takes_acks: bool,
+}
+
+/// Stream sequences from `first` to `last`, inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct SequenceRange {
+    pub first: u64,
+    pub last: u64,
+}
+
+/// A source, by its index in the configuration, and the last origin sequence taken from it.
+#[derive(Debug, Deserialize)]
+pub struct SourcePosition {
+    pub source: usize,
+    pub seq: u64,
+}
+
+/// The number of messages that a purge has removed.
+#[derive(Debug, Serialize)]
+pub struct PurgeResult {
+    pub purged: u64,
+}
+
+/// The response to `CONSUMER.PAUSE`.
+#[derive(Debug, Serialize)]
+pub struct PauseResult {
+    pub paused: bool,
+    pub pause_until: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub pause_remaining: i64,
+}
+
+/// The stream's totals after a batch.
+#[derive(Debug, Serialize)]
+pub struct LoadResult {
+    pub last_seq: u64,
+    pub messages: u64,
+}

@@ -1,0 +1,228 @@
+//! Reads of a stream's local replica.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{ApiError, ConsumerConfig, ConsumerState, StreamConfig};
+use crate::encoding::is_default;
+
+/// A read of a stream's local replica.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum Query {
+    Info(InfoRequest),
+    /// Gets the configuration that the replica has applied.
+    Config {},
+    /// Gets one message by sequence, subject or time.
+    Message {
+        #[serde(default)]
+        seq: u64,
+        #[serde(default)]
+        last_by_subj: String,
+        #[serde(default)]
+        next_by_subj: String,
+        #[serde(default)]
+        start_time: String,
+        #[serde(default)]
+        no_hdr: bool,
+    },
+    /// Gets the state of one consumer.
+    Consumer {
+        name: String,
+    },
+    /// Gets the state of every consumer, or of those in `names` that exist.
+    Consumers {
+        #[serde(default)]
+        names: Option<Vec<String>>,
+    },
+    /// Gets up to `limit` consumers in name order, starting after the name `after`.
+    ConsumerDefinitions {
+        after: String,
+        limit: usize,
+    },
+    /// Gets every consumer with its pending messages, for a backup.
+    ConsumerStates {},
+    /// Gets the progress of the mirror or of each source, in the order of the configuration.
+    Sources {
+        /// Limits the result to the sources with the origin, filters and transforms of this source configuration.
+        #[serde(default)]
+        like: Option<Value>,
+    },
+}
+
+/// The result of the query with the same name.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum QueryReply {
+    Info(Box<StreamView>),
+    Config(Box<StreamConfig>),
+    Message(StoredMessage),
+    Consumer(Box<ConsumerView>),
+    Consumers(Vec<ConsumerView>),
+    ConsumerDefinitions(Vec<ConsumerDefinition>),
+    ConsumerStates(Vec<ConsumerBackup>),
+    Sources(Vec<SourceView>),
+}
+
+/// Gets the stream's state.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct InfoRequest {
+    // The remaining fields are optional in Python.
+    pub deleted_details: bool,
+    pub subjects_filter: String,
+    /// The number of matching subjects to skip.
+    pub offset: usize,
+}
+
+/// A stream's state, and the paging of its subject counts.
+#[derive(Debug, Default, Serialize)]
+pub struct StreamView {
+    pub state: StreamState,
+    pub total: usize,
+    pub offset: usize,
+    pub limit: usize,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dead_letters: Vec<DeadLetterBacklog>,
+}
+
+/// The `state` of stream info.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct StreamState {
+    pub messages: u64,
+    pub bytes: u64,
+    pub first_seq: u64,
+    pub first_ts: String,
+    pub last_seq: u64,
+    pub last_ts: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub num_subjects: usize,
+    #[serde(skip_serializing_if = "is_default")]
+    pub num_deleted: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub deleted: Vec<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub lost: Option<LostMessages>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub subjects: BTreeMap<String, u64>,
+    pub consumer_count: usize,
+}
+
+/// The messages that no replica could read, and their size.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct LostMessages {
+    pub msgs: Vec<u64>,
+    pub bytes: u64,
+}
+
+/// The dead letters that wait for one `stream`.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct DeadLetterBacklog {
+    pub stream: String,
+    pub pending: usize,
+    /// Why they are stuck, if they are.
+    #[serde(skip_serializing_if = "is_default")]
+    pub error: String,
+}
+
+/// The `message` in a response to `STREAM.MSG.GET`. `hdrs` and `data` are in base64.
+#[derive(Debug, Serialize)]
+pub struct StoredMessage {
+    pub subject: String,
+    pub seq: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub hdrs: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: String,
+    pub time: String,
+}
+
+/// The state of a consumer.
+#[derive(Debug, Default, Serialize)]
+pub struct ConsumerView {
+    pub name: String,
+    /// The ID for an interest watch on its deliver subject.
+    pub watch: u64,
+    pub delivered: SequenceInfo,
+    pub ack_floor: SequenceInfo,
+    pub num_ack_pending: usize,
+    pub num_redelivered: usize,
+    pub num_waiting: usize,
+    pub num_pending: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub push_bound: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub paused: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub pause_remaining: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority_groups: Vec<PriorityGroupState>,
+    /// The sequence at which a reset has restarted delivery.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reset_seq: u64,
+    /// Why available messages are not being delivered.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held_back: &'static str,
+    /// Since when delivery has stalled although nothing blocks it, which is a fault.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stuck_since: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dead_letters: Vec<DeadLetterBacklog>,
+}
+
+/// The `delivered` or `ack_floor` of consumer info.
+#[derive(Debug, Default, Serialize)]
+pub struct SequenceInfo {
+    pub consumer_seq: u64,
+    pub stream_seq: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub last_active: String,
+}
+
+/// An entry in the `priority_groups` of consumer info.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct PriorityGroupState {
+    pub group: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub pinned_client_id: String,
+    pub pinned_ts: String,
+}
+
+/// A consumer without its state.
+#[derive(Debug, Serialize)]
+pub struct ConsumerDefinition {
+    pub name: String,
+    pub created: String,
+    pub config: ConsumerConfig,
+    pub watch: u64,
+}
+
+/// A consumer with its state in backup format.
+#[derive(Debug, Serialize)]
+pub struct ConsumerBackup {
+    pub name: String,
+    pub config: ConsumerConfig,
+    pub state: ConsumerState,
+}
+
+/// The progress of a mirror or source.
+#[derive(Debug, Serialize)]
+pub struct SourceView {
+    pub key: u64,
+    /// Its position in the configuration.
+    pub index: usize,
+    pub config: Value,
+    pub seq: u64,
+    /// The origin's sequence of the last message that was copied, or 0 if it is unknown.
+    pub message_seq: u64,
+    /// The timestamp of that message.
+    pub message_time: i64,
+    pub identity: String,
+    pub lag: u64,
+    /// The time since its last activity in nanoseconds, or -1.
+    pub active: i64,
+    /// Why the stream rejected the next message.
+    pub error: Option<ApiError>,
+}

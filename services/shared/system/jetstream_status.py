@@ -1,0 +1,121 @@
+"""What the jetstream_node reports about itself: in `JSZ`, and to the routers for their `VARZ` and `STATSZ`."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from services.shared.system.request_options import RequestOptions
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+
+class JszOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "JszEventOptions"
+
+    account: str = ""
+    accounts: bool = False
+    streams: bool = False
+    consumer: bool = False
+    direct_consumer: bool = False
+    config: bool = False
+    leader_only: bool = False
+    stream_leader_only: bool = False
+    offset: int = 0
+    limit: int = 0
+    raft: bool = False
+
+
+class RaftzOptions(RequestOptions, frozen=True, kw_only=True):
+    go_type = "RaftzEventOptions"
+
+    account: str = ""
+    group: str = ""
+
+
+class NodeConfig(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    max_memory: int
+    max_storage: int
+    store_dir: str = ""
+    sync_interval: int = 0
+    sync_always: bool = False
+    domain: str = ""
+    compress_ok: bool = False
+    unique_tag: str = ""
+    strict: bool = False
+
+
+class NodeLimits(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    max_request_batch: int = 0
+    max_ack_pending: int = 0
+    max_ha_assets: int = 0
+    max_duplicate_window: int = 0
+    default_max_consumers: int = 0
+    max_batch_inflight_per_stream: int = 0
+    max_batch_inflight_total: int = 0
+    max_batch_size: int = 0
+    max_batch_timeout: int = 0
+
+
+class ApiStats(Struct, frozen=True, kw_only=True):
+    level: int = 0
+    total: int = 0
+    errors: int = 0
+
+
+class UsageStats(Struct, frozen=True, kw_only=True):
+    """The usage of a node, or of one account on it. `storage` counts the bytes of file streams."""
+
+    memory: int = 0
+    storage: int = 0
+    reserved_memory: int = 0
+    reserved_storage: int = 0
+    accounts: int = 0
+    ha_assets: int = 0
+    api: ApiStats = ApiStats()
+
+
+class PeerInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A member of a Raft group. `active` is the time since the leader last heard from it, in nanoseconds."""
+
+    name: str
+    current: bool
+    offline: bool = False
+    active: int
+    lag: int = 0
+    peer: str
+    pending: bool = False
+
+
+class MetaSnapshot(Struct, frozen=True, kw_only=True):
+    pending_entries: int
+    pending_size: int
+    last_time: str
+
+
+class MetaClusterInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    name: str
+    leader: str = ""
+    peer: str = ""
+    replicas: list[PeerInfo] | None = None
+    cluster_size: int
+    quorum_needed: int
+    pending: int
+    pending_requests: int
+    pending_infos: int
+    snapshot: MetaSnapshot
+
+
+class JetStreamSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The `jetstream` object of `VARZ`. It is empty on a node without JetStream."""
+
+    config: NodeConfig | None = None
+    stats: UsageStats | None = None
+    meta: MetaClusterInfo | None = None
+    limits: NodeLimits | None = None
+
+
+def parse_jetstream_summary(payload: bytes) -> JetStreamSummary:
+    """Decode a report, or return an empty one if it is malformed. Any system user can publish one."""
+    try:
+        return decode_json(payload, JetStreamSummary)
+    except InvalidJsonError:
+        return JetStreamSummary()
