@@ -11,7 +11,7 @@ import trio
 from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
-from tests.kit.jetstream import ClusterJetStreamClient, JetStreamClient
+from tests.kit.jetstream import ClusterJetStreamClient, JetStreamClient, header_block
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
 from tests.kit.leafnode_peer import leaf_port
@@ -188,6 +188,14 @@ async def replicated(kind: ServerKind) -> AsyncIterator[Servers]:
             return bool(await js.try_api("STREAM.CREATE.R3", name="R3", subjects=["R3.>"], num_replicas=3))
 
         await eventually(try_create, within_s=CONVERGE_TIMEOUT_S, what="a stream on all servers")
+
+        async def is_rejected() -> bool:
+            """A new stream of nats-server drops messages until its leader has subscribed. This one is never stored."""
+            with trio.move_on_after(1):
+                return bool((await js.request("R3.0", headers=header_block("Nats-Expected-Stream: *"))).payload)
+            return False
+
+        await eventually(is_rejected, within_s=CONVERGE_TIMEOUT_S, what="the stream to answer")
         for number in range(4):
             await js.publish(f"R3.{number}")
         await js.create_consumer("R3", "C3")

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.connections.client_details import UNKNOWN_ACCOUNT, describe_client
 from services.router.connections.closed_ring import ClosedConnection
@@ -58,7 +59,7 @@ class EventSource(Struct, frozen=True, kw_only=True):
     server_id: str
     server_block: Callable[[], ServerBlock]
     statistics: Callable[[], bytes]
-    account_stats: Callable[[str, AccountView, int, ServerBlock], object]
+    account_stats: Callable[[str, AccountView, int, ServerBlock], Struct]
     new_id: Callable[[], str]
 
 
@@ -302,10 +303,10 @@ class SystemEvents:
         view = counts.pop(account, None)
         if view is None or self._account is None:
             return
-        leafnodes = self.leafnode_count(account)
-        for subject in self._account_subjects(account).conns:
-            # Each message needs its own sequence number.
-            body = encode_json(self._source.account_stats(account, view, leafnodes, self._source.server_block()))
+        event = self._source.account_stats(account, view, self.leafnode_count(account), self._source.server_block())
+        for index, subject in enumerate(self._account_subjects(account).conns):
+            # Both messages are one event, but each needs its own sequence number.
+            body = encode_json(replace(event, server=self._source.server_block()) if index else event)
             if subject in subscribed:
                 self._system_client.publish(account=self._account, subject=subject, body=body)
 

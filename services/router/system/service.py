@@ -405,7 +405,7 @@ class SystemService:
         assert response is not None, "an unfiltered request must match this server"
         return response
 
-    def _account_stats(self, name: str, view: AccountView, leafnodes: int, server: ServerBlock) -> object:
+    def _account_stats(self, name: str, view: AccountView, leafnodes: int, server: ServerBlock) -> Struct:
         from services.router.monitoring.pages.accstatz import connections_event
 
         return connections_event(

@@ -266,7 +266,7 @@ impl Consumer {
             consumer_seq: ack.consumer_seq,
             stream_seq: entry.seq,
             ack_time: ctx.now_ns - entry.sent_ns,
-            deliveries: ack.deliveries.into(),
+            deliveries: ack.deliveries,
             ..NotificationKind::Acknowledged.of(&self.name)
         });
     }

@@ -44,7 +44,7 @@ pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRe
         (view.total, view.offset) = (found.len(), request.offset.min(found.len()));
         view.limit = if found.is_empty() { 0 } else { SUBJECTS_MAX };
         let page = found.into_iter().skip(view.offset).take(SUBJECTS_MAX);
-        view.state.subjects = page.map(|(name, count)| (String::from_utf8_lossy(name).into(), count.into())).collect();
+        view.state.subjects = page.map(|(name, count)| (String::from_utf8_lossy(name).into(), count)).collect();
     }
     view
 }
