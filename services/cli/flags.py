@@ -1,7 +1,7 @@
 """Parser for nats-server's command line: Go flag syntax, with every flag and alias.
 
-`parse_command_line` does no I/O. It returns one of four actions: print and exit, signal a process, check a
-configuration file, or run the server.
+`parse_command_line` does no I/O. It returns an action: print and exit, signal a process, check a configuration
+file or a reload, or run the server.
 """
 
 from __future__ import annotations
@@ -43,13 +43,20 @@ class CheckConfig(Struct, frozen=True, kw_only=True):
     flags: FlagOverrides
 
 
+class CheckReload(Struct, frozen=True, kw_only=True):
+    """Tell whether a server that runs with these flags could reload to the file `candidate` (`--test_reload`)."""
+
+    flags: FlagOverrides
+    candidate: str
+
+
 class Run(Struct, frozen=True, kw_only=True):
     """Run the server with these flags."""
 
     flags: FlagOverrides
 
 
-CommandLine = PrintAndExit | SendSignal | CheckConfig | Run
+CommandLine = PrintAndExit | SendSignal | CheckConfig | CheckReload | Run
 
 
 def parse_command_line(arguments: Sequence[str]) -> CommandLine:
@@ -70,6 +77,10 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
         return _parse_positional(positionals[0])
     if values.get("signal"):
         return SendSignal(request=values["signal"])
+    if "reload_candidate" in values:
+        if not values.get("config_file") or not values["reload_candidate"]:
+            return build_error_exit("--test_reload needs the new file, and [-c, --config] with the file in use")
+        return CheckReload(flags=_build_overrides(values), candidate=values["reload_candidate"])
     if not values.get("check"):
         return Run(flags=_build_overrides(values))
     if not values.get("config_file"):
@@ -146,6 +157,7 @@ def _build_flag_table() -> dict[str, _Flag]:
         ("ports_file_dir", "ports_file_dir", _parse_string),
         ("c config", "config_file", _parse_string),
         ("t", "check", _parse_bool),
+        ("test_reload", "reload_candidate", _parse_string),
         ("sl signal", "signal", _parse_string),
         ("m http_port", "http_port", _parse_int),
         ("ms https_port", "https_port", _parse_int),

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from services.shared.process.spawn import ForkedRole
 
-EXIT_EARLY_FLAGS: Final = frozenset(("v", "version", "h", "help", "help_tls", "t", "sl", "signal"))
+EXIT_EARLY_FLAGS: Final = frozenset(("v", "version", "h", "help", "help_tls", "t", "test_reload", "sl", "signal"))
 """Flags, plus the commands `version` and `help`, that exit without starting a node."""
 
 PRELOADED_MODULES: Final = ("json", "services.shared.identity.nkeys", "services.shared.process.plan_transfer")

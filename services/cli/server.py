@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from services.cli.flags import (
     CheckConfig,
+    CheckReload,
     PrintAndExit,
     Run,
     SendSignal,
@@ -82,6 +83,8 @@ def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
             return _run_signal_command(command.request)
         case CheckConfig():
             return _print_output(check_config(command.flags, invocation))
+        case CheckReload():
+            return _print_output(check_reload(command.flags, command.candidate, invocation))
         case Run():
             return _run(command.flags, invocation)
         case _:
@@ -127,6 +130,7 @@ def _run_signal_command(request: str) -> int:
 def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
     """Return the output and exit code of `-t`. It accepts what would start, so warnings are only printed."""
     from services.cli.check import check_startup
+    from services.supervisor.log.banner import list_expired_operators
 
     try:
         loaded = _load(flags, invocation)
@@ -134,8 +138,25 @@ def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
     except ConfigError as error:
         return build_error_exit(str(error))
     verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
-    lines = (*loaded.warnings, *loaded.options.file_warnings, verdict)
+    lines = (*loaded.warnings, *loaded.options.file_warnings, *list_expired_operators(loaded.options), verdict)
     return PrintAndExit(stderr="".join(f"{line}\n" for line in lines))
+
+
+def check_reload(flags: FlagOverrides, candidate: str, invocation: Invocation) -> PrintAndExit:
+    """Return the output of `--test_reload`. The exit code is 1 for an invalid file, and 2 if a restart is needed."""
+    checked = replace(flags, config_file=candidate)
+    if (output := check_config(checked, invocation)).code:
+        return output
+    try:
+        current = _load(flags, invocation)
+    except ConfigError as error:
+        return build_error_exit(str(error))
+    try:
+        make_config_reloader(checked, invocation, fallbacks=current.fallbacks)(invocation.adjust(current.options))
+    except ReloadError as error:
+        return replace(build_error_exit(f"configuration file {candidate} needs a restart: {error}"), code=2)
+    verdict = f"{SERVER_PROGRAM}: a reload can apply configuration file {candidate}\n"
+    return PrintAndExit(stderr=output.stderr + verdict)
 
 
 def _load(flags: FlagOverrides, invocation: Invocation) -> LoadedConfig:
@@ -187,6 +208,7 @@ def make_config_reloader(
         from services.shared.config.load import reload_options
         from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
+        from services.supervisor.log.banner import list_expired_operators
 
         try:
             loaded = reload_options(
@@ -209,7 +231,7 @@ def make_config_reloader(
         fallbacks = loaded.fallbacks
         already_logged = set(previous.ignored_options)
         ignored = [text for text in options.ignored_options if text not in already_logged]
-        warnings = (*loaded.warnings, *options.file_warnings, *ignored)
+        warnings = (*loaded.warnings, *options.file_warnings, *ignored, *list_expired_operators(options))
         return ReloadResult(options=outcome.options, lines=outcome.lines, warnings=warnings)
 
     return reload_config

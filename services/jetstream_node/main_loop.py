@@ -14,7 +14,7 @@ from services.jetstream_node.lifecycle import JetStreamNode
 from services.jetstream_node.replicas.leader_migration import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
 from services.jetstream_node.role_exit import RoleExit
-from services.jetstream_node.streams.accounts import ClusterTrafficWarning, apply_account_limits, update_accounts
+from services.jetstream_node.streams.accounts import AccountWarnings, apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
 from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
@@ -42,6 +42,7 @@ from services.shared.process.control import (
     LameDuck,
     LookupAccount,
     Ready,
+    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -70,14 +71,14 @@ class JetStreamService:
     def __init__(self, plan: RolePlan, channel: ControlChannel | None, resources: NodeResources) -> None:
         options, log, accounts = plan.options, resources.log, dict[int, Account]()
         update_accounts(accounts, options, resources.numbers)
-        self._cluster_traffic = ClusterTrafficWarning(log)
-        self._cluster_traffic.check(options.accounts)
         self._plan = plan
         self._channel = channel
         self._scope = trio.CancelScope()
         self._exit = RoleExit(self._scope, channel, log)
         self._router = router = RouterLink(plan, resources.engine, log)
         self._core = core = build_core(resources, options, plan.identity, accounts)
+        self._account_warnings = AccountWarnings(log, core.settings)
+        self._account_warnings.check(options.accounts)
         log.on_internal_error = self._count_internal_error
         self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
@@ -94,7 +95,7 @@ class JetStreamService:
             look_up=self._look_up,
             machine=core.meta.machine if operators.has_dynamic_resolver and not operators.is_full else None,
         )
-        self._monitoring = build_monitoring(core, router, server_info(options, plan.identity), self._loading)
+        self._monitoring = build_monitoring(core, api, router, server_info(options, plan.identity), self._loading)
         self._resolver: AccountRelay | None = None
         system = system_account(options)
         if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
@@ -210,7 +211,7 @@ class JetStreamService:
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
-            case StreamsReady() | LookupAccount() | AccountLookupDone():
+            case StreamsReady() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)
@@ -226,7 +227,7 @@ class JetStreamService:
         register_accounts(resources.engine, options, resources.numbers)
         update_accounts(accounts, options, resources.numbers)
         apply_account_limits(accounts.values(), resources.worker)
-        self._cluster_traffic.check(options.accounts)
+        self._account_warnings.check(options.accounts)
         self._restrict_reads(restricted_accounts(options))
         self._node.reload(options.jetstream)
         self._subscriptions.update()
@@ -241,7 +242,7 @@ class JetStreamService:
         update_accounts(registry.accounts, subset, resources.numbers)
         accounts = [registry.accounts[resources.numbers.number(account.name)] for account in changed]
         apply_account_limits(accounts, resources.worker)
-        self._cluster_traffic.check(changed)
+        self._account_warnings.check(changed)
         unchanged = self._core.lifecycle.restricted_accounts - {account.name for account in changed}
         self._restrict_reads(unchanged | restricted_accounts(subset))
         has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)

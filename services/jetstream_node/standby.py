@@ -14,6 +14,7 @@ from services.shared.process.control import (
     LameDuck,
     LookupAccount,
     Ready,
+    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -35,7 +36,7 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
                     channel.send(Finished())
                 case Reload():
                     channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
-                case ReloadOutcome() | StreamsReady() | LookupAccount() | AccountLookupDone():
+                case ReloadOutcome() | StreamsReady() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
                     return
                 case _:
                     assert_never(command)

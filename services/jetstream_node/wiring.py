@@ -280,13 +280,15 @@ def build_api(core: Core) -> Api:
     return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
 
 
-def build_monitoring(core: Core, router: RouterLink, info: ServerInfo, loading: AccountLoading) -> SystemEndpoints:
+def build_monitoring(
+    core: Core, api: Api, router: RouterLink, info: ServerInfo, loading: AccountLoading
+) -> SystemEndpoints:
     """Construct the monitoring and maintenance endpoints."""
     accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
     health = HealthMonitor(
         core.store, core.registry, core.reconciler, core.nodes, leaders, router, list_unloaded=loading.list_unloaded
     )
-    collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine)
+    collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine, backlog=api.server.backlog)
     return SystemEndpoints(
         core.resources.engine,
         core.publisher.system,

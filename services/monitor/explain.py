@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 from starlette.requests import Request
 
+from services.monitor.system.accounts import resolve_account
 from services.monitor.system.client import NoSuchServerError, ServerQueryClient
 from services.monitor.system.shapes import list_of, record, text
 from services.monitor.web.responses import HttpResponse, render_reply
@@ -35,7 +36,9 @@ class ExplainEndpoints:
 
         Each next-hop server is queried for its receivers, which are listed under `there`.
         """
-        reply = (await self._servers.query("WHYDELIVERY", _parse_options(request, DELIVERY_PARAMS), shape=_DELIVERY))[0]
+        options = _parse_options(request, DELIVERY_PARAMS)
+        options["account"] = await resolve_account(self._servers, options["account"])
+        reply = (await self._servers.query("WHYDELIVERY", options, shape=_DELIVERY))[0]
         data = reply.data
         if data:
             hops = [

@@ -45,6 +45,10 @@ class AccountActivator:
         """The active accounts."""
         return self._tokens.keys()
 
+    def token_of(self, account: str) -> str:
+        """Return the JWT of an active account, or an empty string."""
+        return self._tokens.get(account, "")
+
     @property
     def missing(self) -> Set[str]:
         """Accounts to activate as soon as their JWT is known: the system account, exporters that active accounts

@@ -25,6 +25,7 @@ from services.shared.wire.json_text import encode_json
 STATUS_OK: Final = 200
 STATUS_ERROR: Final = 500
 UNKNOWN_ACCOUNT: Final = "n/a"
+SUPERSEDED: Final = "a more recently issued JWT is stored"
 
 
 class ClaimsResult(Struct, frozen=True, kw_only=True):
@@ -42,7 +43,16 @@ class ClaimsResult(Struct, frozen=True, kw_only=True):
 class ClaimsHandler:
     """Serves claims requests from a store. `server` returns the `server` object for each response."""
 
-    __slots__ = ("_is_active", "_operator_keys", "_operators", "_profile", "_server", "_store", "system_account")
+    __slots__ = (
+        "_active_token",
+        "_is_active",
+        "_operator_keys",
+        "_operators",
+        "_profile",
+        "_server",
+        "_store",
+        "system_account",
+    )
 
     def __init__(
         self,
@@ -52,7 +62,9 @@ class ClaimsHandler:
         system_account: str,
         server: Callable[[], ServerBlock],
         is_active: Callable[[str], bool],
+        active_token: Callable[[str], str] = lambda account: "",
     ) -> None:
+        self._active_token = active_token
         self._profile = select_profile(operators)
         self._is_active = is_active
         self._store = store
@@ -88,12 +100,21 @@ class ClaimsHandler:
         return result if result.error else self.store_valid_jwt(token, account=result.account)
 
     def store_valid_jwt(self, token: str, *, account: str) -> ClaimsResult:
-        """Store a JWT that has passed `validate`."""
+        """Store a JWT that has passed `validate`, unless the account has a newer one."""
+        if self.is_superseded(token, account=account):
+            return ClaimsResult(account=account, error=f"{self._profile.failed} - {SUPERSEDED}")
         try:
             changes = {account: token} if self._store.put(account, token) else {}
         except (StoreFullError, OSError) as error:
             return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
         return ClaimsResult(account=account, message=self._profile.updated, changes=changes)
+
+    def is_superseded(self, token: str, *, account: str) -> bool:
+        """Anyone can keep a copy of an older JWT, and storing it would undo a revocation. A cache may evict a JWT in use."""
+        current = _try_decode(self._store.tokens.get(account) or self._active_token(account))
+        if current is None or current.issuer not in self._operators.issuers:
+            return False
+        return verify_jwt(token, "account").issued_s < current.issued_s
 
     def validate(self, token: str, *, expected_account: str = "") -> ClaimsResult:
         """Check that a JWT is trusted and supported. The result has its account and any error."""

@@ -31,6 +31,7 @@ from services.shared.process.control import (
     LameDuck,
     LookupAccount,
     Ready,
+    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -128,6 +129,7 @@ class Resolver:
             system_account=options.system_account,
             server=self._server,
             is_active=self._loader.is_in_use,
+            active_token=self._activator.token_of,
         )
 
     def _server(self) -> ServerBlock:
@@ -212,7 +214,7 @@ class Resolver:
                 self._activator.on_outcome(command)
             case LookupAccount():
                 self._nursery.start_soon(self._look_up, command.account)
-            case StreamsReady() | AccountLookupDone():
+            case StreamsReady() | ReleaseSessions() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

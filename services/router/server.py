@@ -36,6 +36,7 @@ from services.shared.process.control import (
     LameDuck,
     LookupAccount,
     Ready,
+    ReleaseSessions,
     Reload,
     ReloadAck,
     ReloadOutcome,
@@ -56,9 +57,6 @@ if TYPE_CHECKING:
 
 JETSTREAM_STARTUP_TIMEOUT_S = 10.0
 """Maximum wait for streams to open before accepting clients. Large streams may take longer."""
-
-MQTT_RELEASE_TIMEOUT_S = 1.0
-"""Maximum wait, at shutdown, for MQTT sessions to store the end of their connections."""
 
 LISTENERS = {
     NATS_LISTENER: ListenerKind.CLIENT,
@@ -258,6 +256,8 @@ class Router:
                 await self._stop(command.grace_ns)
             case LameDuck():
                 self._enter_lame_duck()
+            case ReleaseSessions():
+                await self._release_sessions(command.timeout_ns)
             case Reload():
                 if command.changes is None or self._cluster.pins_any(command.changes.names):
                     self.reload(command.options, loaded_ns=command.loaded_at_ns)
@@ -333,16 +333,19 @@ class Router:
         await evict_clients(
             core.engine, core.connect_handler.config, core.log, grace_ns=grace_ns, duration_ns=duration_ns
         )
+        self._send(Finished())
+
+    async def _release_sessions(self, timeout_ns: int) -> None:
         if self._mqtt is not None:
-            await self._mqtt.wait_until_released(timeout_s=MQTT_RELEASE_TIMEOUT_S)
+            self._listeners.close()
+            self._mqtt.close_connections()
+            await self._mqtt.wait_until_released(timeout_s=timeout_ns / 1e9)
         self._send(Finished())
 
     async def _stop(self, grace_ns: int) -> None:
         self._dispatcher.dispatch_pending()
         self._system.events.shutdown()
         await close_clients(self._core.engine, grace_ns=grace_ns)
-        if self._mqtt is not None:
-            await self._mqtt.wait_until_released(timeout_s=MQTT_RELEASE_TIMEOUT_S)
         while self._dispatcher.dispatch_pending():
             pass  # drain all events so that every close is logged
         self._nursery.cancel_scope.cancel()

@@ -23,6 +23,7 @@ from services.shared.process.control import (
     LogLine,
     LookupAccount,
     Ready,
+    ReleaseSessions,
     ReloadAck,
     RequestReload,
     Stop,
@@ -33,7 +34,7 @@ from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBS
 from services.shared.process.signal_pipe import SignalPipe
 from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
-from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
+from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
 from services.supervisor.log.banner import ready_lines
 from services.supervisor.log.writer import LogWriter
@@ -228,7 +229,13 @@ class SupervisorLoop:
         self._enter_phase(Phase.STOPPING)
         self._restarts.cancel_all()
         self._log.write("INF", "Initiating Shutdown...")
-        self._shutdown = Shutdown(self._specs)
+        has_mqtt = self._reloads.options.mqtt is not None
+        routers = [each for each in self._running.values() if has_mqtt and each.spec.number and each.ready_since_ns]
+        for router in routers:
+            router.send(ReleaseSessions(timeout_ns=RELEASE_TIMEOUT_NS))
+        self._shutdown = Shutdown(
+            self._specs, releasing=[router.spec.name for router in routers], now_ns=self._phase_since_ns
+        )
 
     def _step_shutdown(self, shutdown: Shutdown, now_ns: int) -> None:
         for action in shutdown.step(frozenset(self._running), now_ns=now_ns):
@@ -275,6 +282,8 @@ class SupervisorLoop:
                 self._log.write("FTL", record.text)
                 self._exit_code = EXIT_FAILED
                 self._begin_shutdown()
+            case Finished() if self._shutdown is not None:
+                self._shutdown.on_released(process.spec.name)
             case Finished():
                 self._finished.add(process.spec.name)
                 self._end_lame_duck_if_finished()

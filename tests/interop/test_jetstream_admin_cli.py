@@ -96,11 +96,10 @@ async def test_server_reports_show_jetstream_usage(shop: Shop) -> None:
         )
 
 
-async def test_server_check_evaluates_jetstream_thresholds(shop: Shop) -> None:
+async def test_server_check_evaluates_jetstream_thresholds(shop: Shop, server_kind: ServerKind) -> None:
     output = await shop.check("jetstream")
-    assert (
-        output.startswith("OK JetStream ") and "streams=3 " in output and "consumers=2 " in output
-    )  # includes the mirror's consumer
+    consumers = 1 if server_kind is ServerKind.NATSFLEET else 2  # a standalone nats-server counts the mirror's
+    assert output.startswith("OK JetStream ") and "streams=3 " in output and f"consumers={consumers} " in output
     limits = ("--streams-warn", "10", "--streams-critical", "20")
     assert "Crit:30% streams" in await shop.check("jetstream", *limits, fails=True)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,8 @@ class Deployment:
         self.folder = folder
         self.authority = CertificateAuthority(folder)
         self.servers: dict[str, Server] = {}
+        self.extend_config: Callable[[str], str] = lambda config: config
+        """Applies to the configuration of each server that `start` starts."""
         self._options: dict[str, dict[str, Any]] = {}
 
     def __getitem__(self, name: str) -> Server:
@@ -35,14 +37,14 @@ class Deployment:
 
     def start(self, name: str, config: str, **options: Any) -> None:
         """Start a server without waiting for it to be ready."""
-        self._options[name] = {"config": f"server_name: {name}\n{config}", **options}
+        self._options[name] = {"config": f"server_name: {name}\n{self.extend_config(config)}", **options}
         self.restart(name)
 
     def start_roles(self, roles: Iterable[str], config: str) -> None:
         """Start each role as a separate command, all with the same configuration."""
         listen = f"127.0.0.1:{free_ports(1)[0]}"
         for role in roles:
-            self._options[role] = {"config": config, "listen": listen, "subcommand": role}
+            self._options[role] = {"config": self.extend_config(config), "listen": listen, "subcommand": role}
             self.restart(role)
 
     def restart(self, name: str) -> None:

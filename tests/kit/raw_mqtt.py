@@ -65,6 +65,11 @@ class RawMqtt:
     def subscribe_packet(self, topic: str, options: int) -> bytes:
         return packet(0x82, b"\0\1" + self._properties() + field(topic) + bytes([options]))
 
+    async def unsubscribe(self, topic: str) -> None:
+        await self.send(packet(0xA2, b"\0\2" + self._properties() + field(topic)))
+        first, body = await self.next_packet()
+        assert (first, body[:2]) == (0xB0, b"\0\2")
+
     async def send(self, *packets: bytes) -> None:
         await self.stream.send_all(b"".join(packets))
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from tests.kit.servers import REPOSITORY
 from tests.operations.compose_project import compose_config
 from tests.operations.host import installed_build, message_count, nats
+from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload
 
@@ -27,7 +28,8 @@ def test_upgrade_from_the_last_release_and_rollback_lose_nothing(host, tmp_path)
         print(roll(tmp_path, "--rollback"))
         assert running_builds(tmp_path) == [PREVIOUS.resolve()] * 3
 
-    with plain_cluster(tmp_path, PREVIOUS, PREVIOUS / "source/deploy/cluster/run"), edge_site(tmp_path, PREVIOUS):
+    script = script_with_mqtt(PREVIOUS / "source/deploy/cluster/run", tmp_path)
+    with plain_cluster(tmp_path, PREVIOUS, script), edge_site(tmp_path, PREVIOUS), mqtt_workload():
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
 
 

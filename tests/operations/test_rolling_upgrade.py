@@ -15,6 +15,7 @@ from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
 from tests.kit.eventually import eventually_blocking
+from tests.kit.servers import REPOSITORY
 from tests.operations.host import (
     MONITORS,
     derived_build,
@@ -27,6 +28,7 @@ from tests.operations.host import (
     versions,
     write_program,
 )
+from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import NODE_FLAGS, ROLLING_UPGRADE, edge_site, plain_cluster, roll
 from tests.operations.workload import Workload
 
@@ -36,7 +38,7 @@ NEW_FORMAT = STORE_FORMAT_MAX + 1
 
 @pytest.fixture
 def cluster(host, tmp_path):
-    with plain_cluster(tmp_path, installed_build()):
+    with plain_cluster(tmp_path, installed_build(), script_with_mqtt(REPOSITORY / "deploy/cluster/run", tmp_path)):
         yield tmp_path
     assert versions() == [None] * 3, "ending `make cluster` stops replaced nodes too"
 
@@ -58,10 +60,10 @@ def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):
         roll(cluster, "--rollback")
         assert versions() == [OLD] * 3
 
-    with edge_site(cluster, installed_build()):
+    with edge_site(cluster, installed_build()), mqtt_workload():
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
     groups = json.loads(get_page(8222, "/ui/data").text)["groups"]
-    assert Counter(group["leader"] for group in groups if group["stream"]) == {"n1": 1, "n2": 1, "n3": 1}
+    assert Counter(group["leader"] for group in groups if group["stream"]) == {"n1": 2, "n2": 2, "n3": 2}
 
 
 def test_dry_run_and_failed_checks_change_nothing(cluster, build):

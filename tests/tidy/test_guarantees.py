@@ -1,4 +1,4 @@
-"""Check that the page of guarantees and the tests name each other correctly."""
+"""Check that the page of guarantees and the table of MQTT statements name the tests correctly."""
 
 from __future__ import annotations
 
@@ -23,6 +23,11 @@ def test_every_guarantee_names_tests_that_exist() -> None:
         names = set(re.findall(r"`(\w+)`", cited))
         assert names, f"{name.strip()} names no test"
         assert names <= tests, f"{name.strip()} names unknown tests: {sorted(names - tests)}"
+
+
+def test_every_mqtt_statement_names_tests_that_exist() -> None:
+    cited = set(re.findall(r"`(test_\w+)`", text("tests/mqtt-statements.md")))
+    assert cited and not cited - list_tests()
 
 
 def test_every_numbered_test_has_its_guarantee() -> None:

@@ -169,13 +169,17 @@ class Operator:
         path.write_text(jwts.format_creds_file(user, jwts.user_jwt(user, account)))
         return {"user_credentials": str(path)}
 
+    def site(self, server, **options):
+        bearer = jwts.user_jwt(jwts.Issuer("user"), self.app, bearer_token=True)
+        return Site(server, login=self.login(self.app), mqtt_login={"user": "device", "password": bearer}, **options)
+
 
 def operator_mode(fleet):
     operator, routes = Operator(fleet.folder), fleet.addresses("n1", "n2", "n3")
     for name, listen in routes.items():
         block = fleet.secured_cluster(name, cluster="HUB", listen=listen, routes=routes.values())
         fleet.start(name, operator.config(name) + fleet.jetstream(name) + block)
-    return {"follower": Site(fleet["n2"], login=operator.login(operator.app), leader="n1")}
+    return {"follower": operator.site(fleet["n2"], leader="n1")}
 
 
 def cache_resolvers(fleet):
@@ -188,7 +192,7 @@ def cache_resolvers(fleet):
             config = config.replace("type: full", "type: cache") + fleet.jetstream(name)
         fleet.start(name, config + fleet.secured_cluster(name, cluster="HUB", listen=listen, routes=routes.values()))
         fleet[name].wait_ready()
-    return {"follower": Site(fleet["n2"], login=operator.login(operator.app), leader="n1")}
+    return {"follower": operator.site(fleet["n2"], leader="n1")}
 
 
 def helm_supercluster(lab):
@@ -225,7 +229,7 @@ def separate_roles(fleet):
     operator = Operator(fleet.folder)
     config = operator.config("n1") + fleet.jetstream("n1") + f'http: "127.0.0.1:{free_ports(1)[0]}"'
     fleet.start_roles(["monitor", "jetstream_node", "resolver", "router"], config)
-    return {"direct": Site(fleet["router"], login=operator.login(operator.app))}
+    return {"direct": operator.site(fleet["router"])}
 
 
 def several_routers(fleet):

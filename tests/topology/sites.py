@@ -26,6 +26,8 @@ class Site:
     leader: str = ""
     cluster: str = ""
     """The leader's cluster, if streams would not be placed there by default."""
+    mqtt_login: dict[str, str] = field(default_factory=dict)
+    """Empty if MQTT clients use `login` too."""
 
 
 class Session:

@@ -12,15 +12,23 @@ from tests.kit.lab import lab_of_hosts
 from tests.kit.servers import ServerKind
 from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
+from tests.topology.mqtt_scenarios import mqtt_session, with_mqtt
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
 
 
-def applies(kind, site, scenario):
+def has_mqtt(place, kind):
+    """The scenario needs MQTT 5, and its clients connect over loopback."""
+    return place is deployment and kind is ServerKind.NATSFLEET
+
+
+def applies(place, kind, site, scenario):
     """Exclude the cases that nats-server 2.15.1 fails: a restore through an import and a pull through
     `default_js_domain`.
     """
+    if scenario is mqtt_session:
+        return has_mqtt(place, kind)
     if scenario in (dead_letters, api_reads_after_write):
         return kind is ServerKind.NATSFLEET
     if scenario in (direct_get_after_write, direct_get_from_mirror):
@@ -48,8 +56,8 @@ CELLS = [
         id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
     for place, kind, layout, site in SITES
-    for scenario in (*SCENARIOS, dead_letters, api_reads_after_write)
-    if applies(kind, site, scenario)
+    for scenario in (*SCENARIOS, dead_letters, api_reads_after_write, mqtt_session)
+    if applies(place, kind, site, scenario)
 ]
 
 
@@ -64,6 +72,8 @@ def deployed(tmp_path_factory):
                 stack.close()
                 current.clear()
                 fleet = stack.enter_context(place(kind, tmp_path_factory.mktemp(layout.__name__)))
+                if has_mqtt(place, kind):
+                    fleet.extend_config = with_mqtt
                 current[place, kind, layout] = fleet, layout(fleet)
             return current[place, kind, layout]
 

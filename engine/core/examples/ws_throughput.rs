@@ -15,6 +15,7 @@ fn main() {
     let options = WsOptions {
         compress: false,
         masked_input: true,
+        binary_only: false,
         frame_bytes_max: None,
         fragment_compressed: true,
         message_bytes_max: 1 << 20,

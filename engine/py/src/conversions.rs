@@ -63,7 +63,7 @@ impl FromPy for handover::ConnectOptions {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { verbose, pedantic, echo, headers, no_responders })) }
 }
 impl FromPy for handover::WsOptions {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { compress, masked_input, binary_only, frame_bytes_max, fragment_compressed, message_bytes_max })) }
 }
 impl FromPy for handover::ListenerConfig {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { number, initial_admission, info, nonce })) }
@@ -131,6 +131,7 @@ impl ToPy for mqtt::MqttEvent {
         Self::SessionRequested { account, request } => instance!(py, mqtt.SessionRequested(account, request)),
         Self::SubscribeReceived { subscriptions } => instance!(py, mqtt.SubscribeReceived(subscriptions)),
         Self::UnsubscribeReceived { filters } => instance!(py, mqtt.UnsubscribeReceived(filters)),
+        Self::SubscriptionsDrained { numbers } => instance!(py, mqtt.SubscriptionsDrained(numbers)),
         Self::SessionEnded { publishes_will, expiry_s, failure } => instance!(py, mqtt.SessionEnded(publishes_will, expiry_s, failure)),
     } }
 }
@@ -156,11 +157,11 @@ impl FromPy for mqtt::SessionStart {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { id, is_present, record_subject, record_headers, record, subscriptions })) }
 }
 impl FromPy for mqtt::StoredSubscription {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { filter, options, identifier, grant })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { filter, options, identifier, grant, is_draining })) }
 }
 impl ToPy for views::AccountView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { number, connections, traffic, slow_consumers, sublist } => instance!(py, views.AccountView(number, connections, traffic, slow_consumers, sublist)),
+        Self { number, connections, traffic, slow_consumers, sublist, servers } => instance!(py, views.AccountView(number, connections, traffic, slow_consumers, sublist, servers)),
     } }
 }
 impl ToPy for views::ConnectionView {
@@ -203,6 +204,11 @@ impl ToPy for views::PublishOutcome {
 impl ToPy for views::Receiver {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { kind, cid, account, subscription, delivered, queue, weight, denied } => instance!(py, views.Receiver(kind, cid, account, subscription, delivered, queue, weight, denied)),
+    } }
+}
+impl ToPy for views::ServerTraffic {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { routes, gateways, leafnodes } => instance!(py, views.ServerTraffic(routes, gateways, leafnodes)),
     } }
 }
 impl ToPy for views::ServiceRequest {

@@ -344,6 +344,11 @@ impl ForwardingEngine {
         });
     }
 
+    /// Publishes a message that follows the account's service imports.
+    fn publish_report(&self, account: u32, subject: Vec<u8>, body: Vec<u8>) {
+        self.submit(move |engine, now_ns| engine.publish_report(account, &subject, &body, now_ns));
+    }
+
     /// While `hold` is set, commands are queued without waking the forwarding thread.
     fn hold_commands(&self, hold: bool) {
         self.forwarder.hold_commands(hold);

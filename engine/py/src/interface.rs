@@ -48,8 +48,8 @@ pub mod mqtt {
 pub mod views {
     pub use natsfleet_core::monitoring::{
         AccountView, ConnectionView, CountsByKind, GatewayAccountView, InterestMode, InterestReport,
-        PendingRequestView, PublishOutcome, Receiver, ServiceRequest, SublistStats, SubscriptionPage, SubscriptionView,
-        Totals, Traffic,
+        PendingRequestView, PublishOutcome, Receiver, ServerTraffic, ServiceRequest, SublistStats, SubscriptionPage,
+        SubscriptionView, Totals, Traffic,
     };
 }
 

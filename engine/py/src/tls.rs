@@ -38,7 +38,7 @@ pub struct TlsServer(tls::TlsServer);
 impl TlsServer {
     /// Validates the configuration; certificates and keys are DER. Raises TlsConfigError with nats-server's message.
     #[new]
-    #[pyo3(signature = (*, certificates, roots, system_roots, verify, min_version, cipher_suites, curves, pinned_certs))]
+    #[pyo3(signature = (*, certificates, roots, system_roots, verify, verify_if_given, min_version, cipher_suites, curves, pinned_certs))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them by name")]
     fn new(
         py: Python<'_>,
@@ -46,6 +46,7 @@ impl TlsServer {
         roots: Vec<Vec<u8>>,
         system_roots: bool,
         verify: bool,
+        verify_if_given: bool,
         min_version: &str,
         cipher_suites: Vec<String>,
         curves: Vec<String>,
@@ -56,6 +57,7 @@ impl TlsServer {
             certificates: certificates.0,
             roots: if system_roots { tls::Roots::System(roots) } else { tls::Roots::Configured(roots) },
             verify,
+            verify_if_given,
             min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
             cipher_suites,
             curves,

@@ -236,6 +236,7 @@ impl Fuzzer {
                 self.engine.apply_mqtt_change(cid, &grants, self.now_ns);
             }
             MqttEvent::UnsubscribeReceived { .. } => self.engine.apply_mqtt_change(cid, &[], self.now_ns),
+            MqttEvent::SubscriptionsDrained { .. } => {}
             MqttEvent::SessionEnded { .. } => self.sessions -= 1,
         }
     }

@@ -377,6 +377,7 @@ pub fn ws_decode(data: &[u8]) {
     let options = WsOptions {
         compress: flags & 1 != 0,
         masked_input: flags & 2 == 0,
+        binary_only: false,
         frame_bytes_max: None,
         fragment_compressed: true,
         message_bytes_max: if flags & 4 != 0 { 1000 } else { 1 << 20 },

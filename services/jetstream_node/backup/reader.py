@@ -46,7 +46,7 @@ class Batch(NamedTuple):
 class Backup(NamedTuple):
     """An open backup. `data` lazily reads the rest of the file; pass it to `split_batches`."""
 
-    last_seq: int
+    bounds: StreamBounds
     consumers: dict[str, SavedConsumer]
     data: Iterator[bytes]
 
@@ -88,7 +88,7 @@ def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
         buffer += chunk
         while (entry := read_entry(buffer)) is not None:
             if entry.seq or not entry.name:
-                return Backup(bounds.last_seq, consumers, chain([bytes(buffer)], chunks))
+                return Backup(bounds, consumers, chain([bytes(buffer)], chunks))
             if entry.name == STATE:
                 bounds = decode_json(entry.payload, StreamBounds)
             elif entry.name.startswith(CONSUMERS):
@@ -158,7 +158,9 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
         raise ValueError(f"the backup lacks files of consumer {min(configs.keys() ^ states.keys())!r}")
     blocks = (store.convert(content) for path, content in _tar_members(file) if path[-1].endswith(".blk"))
     consumers = {name: SavedConsumer(config, states[name]) for name, config in configs.items()}
-    return Backup(max(bounds.last_seq, store.last_seq()), consumers, chain(blocks, [END]))
+    return Backup(
+        StreamBounds(bounds.first_seq, max(bounds.last_seq, store.last_seq())), consumers, chain(blocks, [END])
+    )
 
 
 def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:

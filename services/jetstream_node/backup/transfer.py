@@ -11,9 +11,9 @@ import msgspec
 import trio
 
 from services.jetstream_node.backup.archive import END, encode_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, encode_archive_head
+from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
-from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
+from services.jetstream_node.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.advisories import ClientInfo, backup_event
@@ -246,10 +246,8 @@ class BackupTransfers:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
 
-    async def load(
-        self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object
-    ) -> dict[str, SavedConsumer]:
-        """Pass a backup's messages to `store` and return its consumers.
+    async def load(self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object) -> Backup:
+        """Pass a backup's messages to `store`, and return it for the rest of its content.
 
         `state` comes from the request. Raise ApiError on failure.
         """
@@ -263,6 +261,6 @@ class BackupTransfers:
                 await store(batch.entries)
         except (ValueError, OSError) as error:
             raise ApiError(ErrorCode.RESTORE_FAILED, f"restore failed: {error}") from None
-        if backup.last_seq:
-            await store(encode_entry("", b"", seq=backup.last_seq))
-        return backup.consumers
+        if backup.bounds.last_seq:
+            await store(encode_entry("", b"", seq=backup.bounds.last_seq))
+        return backup

@@ -9,12 +9,11 @@ from msgspec import Struct
 
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.engine.operations import FollowerStatus, RaftStatus
-from services.shared.system.jetstream_status import MetaClusterInfo, MetaSnapshot, PeerInfo
+from services.shared.system.jetstream_status import ApiBacklog, MetaClusterInfo, MetaSnapshot, PeerInfo
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
 _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
@@ -78,7 +77,9 @@ def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> Mo
     )
 
 
-def build_meta_info(context: ClusterContext, status: RaftStatus, *, nodes: Collection[int]) -> MetaClusterInfo:
+def build_meta_info(
+    context: ClusterContext, status: RaftStatus, *, nodes: Collection[int], backlog: ApiBacklog
+) -> MetaClusterInfo:
     """Describe the meta group. Nodes excluded by a rescue are listed until the operator removes them."""
     absent = set(nodes) - {status.leader, *status.voters, *(other.node for other in status.followers)}
     leader = context.name_of(status.leader) if status.leader else ""
@@ -89,12 +90,10 @@ def build_meta_info(context: ClusterContext, status: RaftStatus, *, nodes: Colle
         replicas=list_replicas(context, status) + _list_offline(context, absent),
         cluster_size=len(nodes),
         quorum_needed=len(nodes) // 2 + 1,
-        pending=0,
-        pending_requests=0,
-        pending_infos=0,
-        snapshot=MetaSnapshot(
-            pending_entries=max(status.commit - status.applied, 0), pending_size=0, last_time=ZERO_TIME
-        ),
+        pending=backlog.requests + backlog.infos,
+        pending_requests=backlog.requests,
+        pending_infos=backlog.infos,
+        snapshot=MetaSnapshot(pending_entries=status.last - status.compacted),
     )
 
 
@@ -132,9 +131,3 @@ def format_group_name(kind: str, config: StreamConfig, group: int, *, replicas: 
 def format_stream_group_name(config: StreamConfig, group: int) -> str:
     """Format the name of a stream's Raft group."""
     return format_group_name("S", config, group, replicas=config.num_replicas)
-
-
-def count_consumer_replicas(config: ConsumerConfig, stream: StreamConfig) -> int:
-    """Return the replica count that the API reports for a consumer."""
-    inherits_replicas = config.durable_name or stream.retention != "limits"
-    return config.num_replicas or (stream.num_replicas if inherits_replicas else 1)

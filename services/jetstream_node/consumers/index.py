@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections import Counter
 
 from services.jetstream_node.consumers.filter_tree import FilterTree
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.replica_counts import ReplicaRule
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -22,7 +25,7 @@ class ConsumerIndex:
     def __init__(self) -> None:
         self._configs: dict[str, ConsumerConfig] = {}
         self._pending: dict[str, ConsumerConfig] = {}
-        self._counted = 0
+        self._counted = Counter[ReplicaRule]()
         self._names: list[str] | None = None
         self._filters: FilterTree | None = None
 
@@ -30,7 +33,7 @@ class ConsumerIndex:
         """Add or replace a consumer."""
         self.remove(name)
         self._configs[name] = config
-        self._counted += _is_counted(config) and name not in self._pending
+        self._count(config, name not in self._pending)
         if self._names is not None and not config.direct:
             insort(self._names, name)
         if self._filters is not None:
@@ -41,7 +44,7 @@ class ConsumerIndex:
         config = self._configs.pop(name, None)
         if config is None:
             return
-        self._counted -= _is_counted(config) and name not in self._pending
+        self._count(config, -(name not in self._pending))
         if self._names is not None and not config.direct:
             del self._names[bisect_left(self._names, name)]
         if self._filters is not None:
@@ -50,21 +53,31 @@ class ConsumerIndex:
     def add_pending(self, name: str, config: ConsumerConfig) -> None:
         """Note the start of a creation or update. There is at most one for each name."""
         self._pending[name] = config
-        self._counted += _is_counted(config) - _is_counted(self._configs.get(name))
+        self._count(config, 1)
+        self._count(self._configs.get(name), -1)
         if self._filters is not None:
             self._filters.add(_claimed_filters(config))
 
     def remove_pending(self, name: str) -> None:
         """Note the end of a creation or update, successful or not."""
         config = self._pending.pop(name)
-        self._counted -= _is_counted(config) - _is_counted(self._configs.get(name))
+        self._count(config, -1)
+        self._count(self._configs.get(name), 1)
         if self._filters is not None:
             self._filters.remove(_claimed_filters(config))
 
     @property
     def counted(self) -> int:
         """The number of consumers that count toward `max_consumers`."""
-        return self._counted
+        return self._counted.total()
+
+    def count_with_replicas(self, replicas: int, stream: StreamConfig) -> int:
+        """Return how many of the counted consumers have this replica count."""
+        return sum(count for rule, count in self._counted.items() if rule.resolve(stream) == replicas)
+
+    def _count(self, config: ConsumerConfig | None, change: int) -> None:
+        if config is not None and _is_counted(config):
+            self._counted[ReplicaRule.of(config)] += change
 
     def visible_names(self) -> list[str]:
         """Return the sorted names, omitting the direct consumers of mirrors and sources. Do not modify the list."""

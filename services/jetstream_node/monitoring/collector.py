@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import META, Counters, GroupStatus, LocalUsage
-from services.shared.system.jetstream_status import JszOptions, MetaClusterInfo
+from services.shared.system.jetstream_status import ApiBacklog, JszOptions, MetaClusterInfo
 
 
 class StatsCollector:
@@ -33,7 +33,10 @@ class StatsCollector:
         info_builder: InfoBuilder,
         leaders: LeaderTracker,
         machine: MetaStateMachine,
+        *,
+        backlog: Callable[[], ApiBacklog],
     ) -> None:
+        self._backlog = backlog
         self._accounts = accounts
         self._store = store
         self._info_builder = info_builder
@@ -134,9 +137,19 @@ class StatsCollector:
             if each.name in views
         ]
 
+    async def has_consumer(self, account_name: str, stream_name: str, name: str) -> bool:
+        """Return whether this node's replica of a stream has a consumer. A node without a replica has none."""
+        assignment = self._machine.assignments.get((account_name, stream_name))
+        if assignment is not None:
+            with suppress(ApiError):
+                await self._store.query(assignment.group, queries.Consumer(name))
+                return True
+        return False
+
     async def meta(self) -> MetaClusterInfo | None:
         """Describe the meta group, or return None if this node is standalone or not a member yet."""
         if (context := self._info_builder.context) is not None:
             with suppress(ApiError):
-                return build_meta_info(context, await self._store.operate(GroupStatus(META)), nodes=self._machine.nodes)
+                status = await self._store.operate(GroupStatus(META))
+                return build_meta_info(context, status, nodes=self._machine.nodes, backlog=self._backlog())
         return None

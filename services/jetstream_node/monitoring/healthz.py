@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct, field
 
@@ -28,14 +28,20 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
 
 def find_faults(
-    options: HealthzOptions, accounts: Collection[Account], *, health: NodeHealth, is_leader: Callable[[int], bool]
+    options: HealthzOptions, accounts: Collection[Account], *, health: NodeHealth, has_consumer: bool
 ) -> list[Fault]:
-    """Return the failed checks among those that the request selects."""
+    """Return the failed checks among those that the request selects.
+
+    `has_consumer` says whether this node has the consumer that the request names.
+    """
     first = check_options(options) or _node_fault(options, health)
     if first is None and not (options.is_local or options.js_meta_only):
-        first = _check_exists(options, accounts, is_leader)
-        if first is None:
-            return list(_stream_faults(options, accounts, health))
+        first = _check_exists(options, accounts)
+        # A replica that is not current may not know the consumer yet.
+        if first is None and (faults := list(_stream_faults(options, accounts, health))):
+            return faults
+        if first is None and options.consumer and not has_consumer:
+            first = _missing_consumer(options)
     return [first] if first else []
 
 
@@ -60,10 +66,8 @@ def _stream_faults(options: HealthzOptions, accounts: Collection[Account], healt
             yield Fault(503, HealthError(type="STREAM", account=account, stream=stream, error=error))
 
 
-def _check_exists(
-    options: HealthzOptions, accounts: Collection[Account], is_leader: Callable[[int], bool]
-) -> Fault | None:
-    account, stream, consumer = options.account, options.stream, options.consumer
+def _check_exists(options: HealthzOptions, accounts: Collection[Account]) -> Fault | None:
+    account, stream = options.account, options.stream
     if not account:
         return None
     matched = next((each for each in accounts if each.name == account and each.limits is not None), None)
@@ -74,7 +78,10 @@ def _check_exists(
     if stream and stream not in matched.streams:
         error = f'JetStream stream "{stream}" not found on account "{account}"'
         return Fault(404, HealthError(type="STREAM", account=account, stream=stream, error=error))
-    if consumer and is_leader(matched.streams[stream].group) and consumer not in matched.streams[stream].consumers:
-        error = f'JetStream consumer "{consumer}" not found for stream "{stream}" on account "{account}"'
-        return Fault(404, HealthError(type="CONSUMER", account=account, stream=stream, consumer=consumer, error=error))
     return None
+
+
+def _missing_consumer(options: HealthzOptions) -> Fault:
+    account, stream, consumer = options.account, options.stream, options.consumer
+    error = f'JetStream consumer "{consumer}" not found for stream "{stream}" on account "{account}"'
+    return Fault(404, HealthError(type="CONSUMER", account=account, stream=stream, consumer=consumer, error=error))

@@ -13,7 +13,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.monitoring import jsz, raftz
 from services.jetstream_node.monitoring.collector import StatsCollector
 from services.jetstream_node.monitoring.health import HealthMonitor
-from services.jetstream_node.monitoring.healthz import NodeHealth, find_faults
+from services.jetstream_node.monitoring.healthz import find_faults
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
@@ -59,9 +59,19 @@ class MonitoringPages:
     async def prepare(self, name: str, subject: str, body: bytes, *, server_id: str) -> Endpoint[Any]:
         """Collect the data that an endpoint needs and return its synchronous handler. Raise WorkerBlockedError."""
         if name == "HEALTHZ":
-            health = await self._health.state(with_replicas=not _peek(body, HealthzOptions).is_local)
-            return Endpoint(lambda options, _: self._healthz(options, health), HealthzOptions)
+            return await self._prepare_health(_peek(body, HealthzOptions))
         return await self._health.unless_blocked(partial(self._prepare_report, name, subject, body, server_id))
+
+    async def _prepare_health(self, wanted: HealthzOptions) -> Endpoint[HealthzOptions]:
+        health, has_consumer = await self._health.state(with_replicas=not wanted.is_local), False
+        if wanted.consumer and not wanted.is_local and not health.storage:
+            has_consumer = await self._collector.has_consumer(wanted.account, wanted.stream, wanted.consumer)
+
+        def respond(options: HealthzOptions, _: object) -> Healthz:
+            accounts = self._accounts.values()
+            return build_healthz(options, find_faults(options, accounts, health=health, has_consumer=has_consumer))
+
+        return Endpoint(respond, HealthzOptions)
 
     async def _prepare_report(self, name: str, subject: str, body: bytes, server_id: str) -> Endpoint[Any]:
         if name == "RAFTZ":
@@ -75,10 +85,6 @@ class MonitoringPages:
         # Unlike in the request for one account, `consumer` implies `streams`.
         stats = await self._collector.stats(replace(wanted, streams=wanted.streams or wanted.consumer), now=now)
         return Endpoint(lambda options, _: self._jsz(options, stats, server_id=server_id, now=now), JszOptions)
-
-    def _healthz(self, options: HealthzOptions, health: NodeHealth) -> Healthz:
-        faults = find_faults(options, self._accounts.values(), health=health, is_leader=self._leaders.is_leader)
-        return build_healthz(options, faults)
 
     def _raftz(self, options: RaftzOptions, groups: list[raftz.Group]) -> dict[str, dict[str, raftz.GroupInfo]]:
         context = self._collector.context

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
-from services.jetstream_node.cluster.info import count_consumer_replicas
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.streams.advisories import Advisory, leader_changed
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.process.batches import for_each_batch

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -13,10 +14,11 @@ from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
+from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.registry import Registry, Stream
-from services.shared.engine import queries
+from services.jetstream_node.streams.registry import Account, Registry, Stream
+from services.shared.engine import commands, queries
 from services.shared.engine.operations import GroupStatus, GroupStatuses, StreamSizes, StreamStates
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -39,13 +41,14 @@ class RpcHandlers:
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""
-        streams = {group: self._registry.by_group[group][1] for group in groups if group in self._registry.by_group}
+        owners = {group: self._registry.by_group[group] for group in groups if group in self._registry.by_group}
+        streams = {group: stream for group, (_, stream) in owners.items()}
         match call:
             case _ if not streams:
                 return {}
             case messages.GetUsage():
                 sizes = await self._store.operate(StreamSizes(list(streams)))
-                return {group: messages.Usage(size, len(streams[group].consumers)) for group, size in sizes.items()}
+                return {group: _describe_usage(*owners[group], size) for group, size in sizes.items()}
             case messages.GetInfo(now, versions=False):
                 return await self._describe_each(streams, now)
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC for several groups: {call!r}")
@@ -70,6 +73,9 @@ class RpcHandlers:
             case messages.RestoreConsumer(step):
                 await self._store.execute(group, step.to_command())
                 return None
+            case messages.MarkEmptied():
+                await self._store.execute(group, commands.Purge())
+                return None
             case messages.GetTerm():
                 return messages.Term((await self._store.operate(GroupStatus(group))).term)
         registered = self._registry.by_group.get(group)
@@ -84,9 +90,17 @@ class RpcHandlers:
                 return await load_batch(self._store, stream, data)
             case messages.GetUsage():
                 state = (await self._store.query(group, queries.InfoRequest())).state
-                return messages.Usage(state.bytes, len(stream.consumers))
+                return _describe_usage(*registered, state.bytes)
             case messages.GetConsumers():
                 return messages.ConsumerConfigs(
                     {name: asdict(consumer.config) for name, consumer in stream.consumers.items()}
                 )
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}")
+
+
+def _describe_usage(account: Account, stream: Stream, size: int) -> messages.Usage:
+    """The direct consumers of mirrors and sources do not count."""
+    listed = [consumer.config for consumer in stream.consumers.values() if not consumer.config.direct]
+    if not account.is_tiered:
+        return messages.Usage(size, len(listed))
+    return messages.Usage(size, len(listed), Counter(count_consumer_replicas(each, stream.config) for each in listed))

@@ -51,6 +51,8 @@ class Usage(Struct, frozen=True):
 
     bytes: int
     consumers: int
+    by_replicas: dict[int, int] | None = None
+    """The consumers by their replica count, if the account has tiers."""
 
 
 class Term(Struct, frozen=True):
@@ -113,6 +115,12 @@ class LoadMessages(Rpc[LoadResult], frozen=True, tag="restore"):
     needs_serving = False
 
 
+class MarkEmptied(Rpc[object], frozen=True, tag="emptied"):
+    """Have a restored stream without messages report first sequence 1, as after a purge."""
+
+    needs_serving = False
+
+
 class Commit(Rpc[Committed], frozen=True, tag="commit"):
     """Commit a meta entry."""
 
@@ -160,7 +168,7 @@ def decode_call(call: object) -> Rpc[Any]:
     """Decode the call in a request. Raise ApiError if this build does not know it."""
     try:
         decoded: Rpc[Any] = variant_from_json(
-            call, GetInfo | GetUsage | GetTerm | GetConsumers | RestoreConsumer | LoadMessages | Commit
+            call, GetInfo | GetUsage | GetTerm | GetConsumers | RestoreConsumer | LoadMessages | MarkEmptied | Commit
         )
     except ValueError:
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}") from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
 from services.shared.config.options.accounts import AccountOptions
@@ -42,18 +43,38 @@ def limit_storage(account: int | None, memory_bytes: int, file_bytes: int, *, ti
     return SetLimits(account, StorageLimits(memory, file, tier))
 
 
-class ClusterTrafficWarning:
-    """Warns once that `cluster_traffic: owner` in an account JWT has no effect."""
+class AccountWarnings:
+    """Warns once about each kind of account setting that does not have the effect that its author may expect."""
 
-    def __init__(self, log: Logger) -> None:
+    def __init__(self, log: Logger, settings: NodeSettings) -> None:
         self._log = log
-        self._is_logged = False
+        self._settings = settings
+        self._has_logged_traffic = False
+        self._oversized: set[str] = set()
 
     def check(self, accounts: Iterable[AccountOptions]) -> None:
-        name = next((item.name for item in accounts if item.claims and item.claims.owns_cluster_traffic), "")
-        if name and not self._is_logged:
-            self._is_logged = True
-            self._log.warn(
-                f'Claim "cluster_traffic" of account [{name}] and any other has no effect: '
-                "all Raft groups share the system account's route"
-            )
+        for account in accounts:
+            self._check_limits(account)
+            if account.claims and account.claims.owns_cluster_traffic and not self._has_logged_traffic:
+                self._has_logged_traffic = True
+                self._log.warn(
+                    f'Claim "cluster_traffic" of account [{account.name}] and any other has no effect: '
+                    "all Raft groups share the system account's route"
+                )
+
+    def _check_limits(self, account: AccountOptions) -> None:
+        """In a cluster, an account's limits cover several nodes."""
+        limits, node = account.jetstream, self._settings
+        if limits is None or not node.standalone or account.name in self._oversized:
+            return
+        for each in (limits, *(tier.limits for tier in limits.tiers)):
+            for kind, wanted, available in (
+                ("memory", each.max_memory_bytes, node.memory_bytes),
+                ("storage", each.max_file_bytes, node.file_bytes),
+            ):
+                if wanted > available:
+                    self._oversized.add(account.name)
+                    self._log.warn(
+                        f"JetStream {kind} limit of account [{account.name}] is {wanted} bytes, "
+                        f"but the server's limit of {available} bytes applies first"
+                    )

@@ -81,14 +81,18 @@ class Capacity:
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
                 raise ApiError(code)
 
-    def check_consumer(self, account: Account, stream: Stream, counted: int) -> None:
-        """Raise ApiError if the stream has reached its consumer limit with `counted` consumers."""
+    def check_consumer(self, account: Account, stream: Stream, *, replicas: int, counted: int, alike: int) -> None:
+        """Raise ApiError if the stream cannot have another consumer with this replica count.
+
+        It has `counted` consumers, and `alike` of them have the same count. An account without a tier for that count
+        applies the stream's tier to all of them.
+        """
+        own_tier = account.limits_for(replicas) if account.is_tiered else None
         stream_limit = stream.config.max_consumers
-        account_limit = _require_limits(account, stream.config).max_consumers
-        is_exempt = stream.config.name == MQTT_MESSAGES_STREAM
-        default = 0 if is_exempt else self._settings.options.limits.default_max_consumers
-        max_consumers = min((limit for limit in (stream_limit, account_limit) if limit > 0), default=default)
-        if 0 < max_consumers <= counted:
+        account_limit = (own_tier or _require_limits(account, stream.config)).max_consumers
+        if max(stream_limit, account_limit) <= 0 and stream.config.name != MQTT_MESSAGES_STREAM:
+            stream_limit = self._settings.options.limits.default_max_consumers
+        if 0 < stream_limit <= counted or 0 < account_limit <= (counted if own_tier is None else alike):
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
 
 

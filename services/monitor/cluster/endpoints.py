@@ -8,11 +8,12 @@ import msgspec
 from starlette.requests import Request
 
 from services.monitor.cluster.quorum import compute_quorums
-from services.monitor.cluster.reports import fetch_jetstream_reports, fetch_router_report
 from services.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_stop
 from services.monitor.cluster.stall import explain_stall
+from services.monitor.system.accounts import resolve_account
 from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
 from services.monitor.system.raw_json import indent_json
+from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report
 from services.monitor.web.responses import HttpResponse, render_error
 
 EXPLAINED_MAX: Final = 10
@@ -43,7 +44,8 @@ class ClusterEndpoints:
 
     async def why_quorum(self, request: Request) -> HttpResponse:
         """Explain the quorum of the given `account` and `stream`, or of every degraded group if no stream is given."""
-        account, stream = request.query_params.get("account", "$G"), request.query_params.get("stream", "")
+        account = await resolve_account(self._servers, request.query_params.get("account", ""))
+        stream = request.query_params.get("stream", "")
         if not (reports := await fetch_jetstream_reports(self._servers)):
             return render_error(_NO_JETSTREAM, status=UNAVAILABLE)
         groups = [
@@ -61,7 +63,8 @@ class ClusterEndpoints:
     async def why_stall(self, request: Request) -> HttpResponse:
         """Explain the progress of the given `consumer`, or of all consumers of the stream."""
         query = request.query_params
-        account, stream, name = query.get("account", "$G"), query.get("stream", ""), query.get("consumer", "")
+        account = await resolve_account(self._servers, query.get("account", ""))
+        stream, name = query.get("stream", ""), query.get("consumer", "")
         if not stream:
             return render_error("the stream parameter is required")
         if not (reports := await fetch_jetstream_reports(self._servers, account=account, stream=stream)):

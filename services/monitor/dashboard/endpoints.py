@@ -10,7 +10,6 @@ from typing import Any, Final
 import msgspec
 from starlette.requests import Request
 
-from services.monitor.cluster.reports import fetch_jetstream_reports, fetch_router_report
 from services.monitor.dashboard import shapes
 from services.monitor.dashboard.cluster import build_cluster_stats
 from services.monitor.dashboard.page import render_dashboard
@@ -25,6 +24,7 @@ from services.monitor.dashboard.stats import (
     list_slow_consumers,
 )
 from services.monitor.system.client import ALL_SERVERS, ServerQueryClient
+from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report
 from services.monitor.web.responses import HttpResponse
 
 CACHE_TTL_NS: Final = 1_000_000_000

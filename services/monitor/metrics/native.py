@@ -65,6 +65,9 @@ def collect_metrics(
     errors: list[Row] = [({"role": role.removesuffix("_node")}, count) for role, count in internal_errors.items()]
     metrics.append(build_metric("counter", "natsfleet_internal_errors_total", help_text, errors))
     metrics.append(_collect_omitted(views))
+    # Where `account` is not a display name, it is already the account's ID.
+    for sample in (sample for family in metrics for sample in family.samples if "account" in sample.labels):
+        sample.labels.setdefault("account_id", sample.labels["account"])
     return metrics
 
 
@@ -163,7 +166,10 @@ def _collect_mqtt(views: Views) -> Iterator[Metric]:
 
 
 def _collect_accounts(views: Views) -> Iterator[Metric]:
-    rows = [({"account": row["name"]}, row) for row in views["accstatz"]["account_statz"][:ROWS_MAX]]
+    rows = [
+        ({"account": row["name"], "account_id": row["acc"]}, row)
+        for row in views["accstatz"]["account_statz"][:ROWS_MAX]
+    ]
     for name, help_text, key in (
         ("connections", "Current client connections in an account.", "conns"),
         ("leafnode_connections", "Current leafnode connections in an account.", "leafnodes"),

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from services.monitor.cluster.reports import JETSTREAM_REPORT, ROUTER_REPORT
 from services.monitor.cluster.sources import STREAM_SOURCES
 from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from services.monitor.system.reports import JETSTREAM_REPORT, ROUTER_REPORT
 from services.monitor.system.shapes import (
     Shape,
     all_of,

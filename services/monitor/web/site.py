@@ -12,13 +12,16 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
+from services.monitor.system.accounts import AmbiguousAccountError
 from services.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerError, ServerQueryClient
 from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
 from services.monitor.web.index_page import render_index_page
 from services.monitor.web.query import QueryError
+from services.monitor.web.remotes_health import check_remotes
 from services.monitor.web.responses import (
     PAGE_SHAPES,
     HttpResponse,
+    PageFormat,
     render_error,
     render_not_found,
     render_replies,
@@ -36,7 +39,10 @@ class _AnyMethodEndpoint:
         self._handler = handler
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        response = await self._handler(Request(scope, receive))
+        try:
+            response = await self._handler(Request(scope, receive))
+        except AmbiguousAccountError as error:
+            response = render_error(str(error))
         await (response if isinstance(response, Response) else _to_starlette_response(response))(scope, receive, send)
 
 
@@ -89,6 +95,8 @@ class Site:
                 replies = await self._servers.query(
                     endpoint.request_name, options, server=server, shape=PAGE_SHAPES.get(endpoint.page_format)
                 )
+                if endpoint.page_format is PageFormat.HEALTH:
+                    replies = await check_remotes(self._servers, replies, params)
             except QueryError as error:
                 return render_error(str(error))
             except NoSuchServerError as error:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
-from services.resolver.claims_handler import ClaimsHandler
+from services.resolver.claims_handler import SUPERSEDED, ClaimsHandler
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
 from services.resolver.store import ClaimsStore
@@ -87,16 +87,15 @@ class AccountService:
 
     def _check_not_replayed(self, account: str, token: str) -> None:
         """Reject a superseded JWT. Anyone can keep a copy of one, and posting it would undo a revocation or delete."""
-        issued_s = _issued_s(token)
-        if stored := self._store.find(account):
-            if issued_s < _issued_s(stored) and not self._handler().validate(stored).error:
-                raise RequestError(HTTPStatus.CONFLICT, "a more recently issued JWT is stored")
+        if self._handler().is_superseded(token, account=account):
+            raise RequestError(HTTPStatus.CONFLICT, SUPERSEDED)
+        if self._store.find(account):
             return
         try:
             deleted = self._store.find_deleted(account)
         except OSError as error:
             raise RequestError(HTTPStatus.INTERNAL_SERVER_ERROR, f"error saving JWT: {error}") from error
-        if deleted and issued_s <= _issued_s(deleted):
+        if deleted and _issued_s(token) <= _issued_s(deleted):
             raise RequestError(HTTPStatus.CONFLICT, "the account was deleted; issue its JWT again to restore it")
 
 

@@ -79,6 +79,7 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
     layer = WsOptions(
         compress=negotiated.compress,
         masked_input=False,
+        binary_only=False,
         frame_bytes_max=None,
         fragment_compressed=True,
         message_bytes_max=LEAF_MESSAGE_BYTES_MAX,

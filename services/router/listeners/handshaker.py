@@ -177,6 +177,7 @@ def _websocket_layer(accepted: UpgradeAccepted, *, max_payload_bytes: int) -> Ws
     return WsOptions(
         compress=accepted.compress,
         masked_input=not accepted.no_masking,
+        binary_only=accepted.kind is UpgradeKind.MQTT,
         frame_bytes_max=BROWSER_FRAME_BYTES if accepted.browser else None,
         fragment_compressed=accepted.fragment_compressed,
         message_bytes_max=LEAF_MESSAGE_BYTES_MAX if accepted.kind is UpgradeKind.LEAFNODE else max_payload_bytes,

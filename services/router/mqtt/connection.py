@@ -24,6 +24,7 @@ from services.shared.engine.mqtt import (
     SessionStart,
     StoredSubscription,
     SubscribeReceived,
+    SubscriptionsDrained,
     UnsubscribeReceived,
 )
 from services.shared.engine.native import ForwardingEngine, MqttEngine
@@ -143,6 +144,8 @@ class Connection:
             case UnsubscribeReceived():
                 await self._subscriptions.unsubscribe(step.filters)
                 self._context.mqtt.apply_change(self._cid, ())
+            case SubscriptionsDrained():
+                await self._subscriptions.on_drained(step.numbers)
             case ConsumerDeleted():
                 await self._subscriptions.restore_consumers(step.name)
             case _:
@@ -175,7 +178,7 @@ class Connection:
             record_headers=account.store.fence_headers(lease.fence),
             record=record,
             subscriptions=[
-                StoredSubscription(each.filter, each.options, each.identifier, each.grant)
+                StoredSubscription(each.filter, each.options, each.identifier, each.grant, each.is_draining)
                 for each in subscriptions.entries()
             ],
         )

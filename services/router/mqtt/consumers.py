@@ -8,6 +8,8 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Final
 
+from msgspec import Struct, field
+
 from services.router.mqtt.client import Client, Response
 from services.router.mqtt.errors import RejectedError
 from services.router.mqtt.records import Subscription, digest
@@ -31,6 +33,18 @@ def session_token(session_id: int) -> str:
     return f"{session_id:016x}"
 
 
+def has_consumer(requested: RequestedSubscription) -> bool:
+    return bool(requested.options & _QOS_BITS)
+
+
+class _StorageConfig(Struct):
+    mem_storage: bool = False
+
+
+class _ConsumerInfo(Response):
+    config: _StorageConfig = field(default_factory=_StorageConfig)
+
+
 class Consumers:
     def __init__(self, client: Client, store: SessionStore) -> None:
         self._client = client
@@ -38,7 +52,7 @@ class Consumers:
 
     def name(self, requested: RequestedSubscription, *, session_id: int, number: int) -> str:
         """Return the name of a subscription's consumer, or nothing for QoS 0."""
-        if not requested.options & _QOS_BITS:
+        if not has_consumer(requested):
             return ""
         if requested.is_shared:
             # Acks and deliveries cross leafnodes, so the consumer of another domain must have another name.
@@ -52,7 +66,23 @@ class Consumers:
         await self.create(subscription, client_id=client_id)
 
     async def create(self, subscription: Subscription, *, client_id: str) -> None:
-        """Create the consumer, or update it to the current options."""
+        """Create the consumer, or update it to the current options. An existing one keeps its storage type."""
+        in_memory = self._client.settings.consumer_memory_storage
+        try:
+            await self._put(subscription, client_id=client_id, in_memory=in_memory)
+        except RejectedError:
+            if await self._is_in_memory(subscription.consumer) in (None, in_memory):
+                raise
+            await self._put(subscription, client_id=client_id, in_memory=not in_memory)
+
+    async def _is_in_memory(self, name: str) -> bool | None:
+        try:
+            info = await self._client.api(f"CONSUMER.INFO.{MESSAGES}.{name}", None, _ConsumerInfo)
+        except RejectedError:
+            return None
+        return info.config.mem_storage
+
+    async def _put(self, subscription: Subscription, *, client_id: str, in_memory: bool) -> None:
         name, settings = subscription.consumer, self._client.settings
         owner = "" if subscription.is_shared else f" of MQTT client {client_id[:_DESCRIPTION_CHARS]}"
         filters = [MESSAGES_PREFIX + subject for subject in subscription.subjects]
@@ -65,7 +95,7 @@ class Consumers:
             "ack_policy": "explicit",
             "ack_wait": settings.ack_wait_ns,
             "max_ack_pending": settings.max_ack_pending,
-            "mem_storage": settings.consumer_memory_storage,
+            "mem_storage": in_memory,
             "inactive_threshold": settings.consumer_inactive_threshold_ns,
             **({"filter_subjects": filters} if len(filters) > 1 else {"filter_subject": filters[0]}),
         }

@@ -19,10 +19,11 @@ _Uint63: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 Uint32: TypeAlias = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
 
 
-class Subscription(Struct, frozen=True, kw_only=True):
+class Subscription(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A subscription of a session.
 
     `options` is the options byte of SUBSCRIBE. `number` is unique in the session. `consumer` is empty for QoS 0.
+    A draining subscription has ended, and keeps its consumer until its messages in flight are complete.
     """
 
     filter: str
@@ -32,6 +33,7 @@ class Subscription(Struct, frozen=True, kw_only=True):
     is_shared: bool
     number: Uint32
     consumer: str
+    is_draining: bool = False
 
     @property
     def grant(self) -> Grant:

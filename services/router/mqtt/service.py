@@ -26,6 +26,7 @@ from services.shared.engine.messages import Message
 from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
 from services.shared.engine.native import MqttEngine
 from services.shared.telemetry.boundary import Boundary
+from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -107,6 +108,10 @@ class MqttService:
         else:
             self._by_tag[message.tag](account, message)
         return True
+
+    def close_connections(self) -> None:
+        for cid in self._connections:
+            self._core.engine.close(cid, CloseReason.SERVER_SHUTDOWN)
 
     async def wait_until_released(self, *, timeout_s: float) -> None:
         """Give the sessions of closed connections time to store their end and publish their wills."""

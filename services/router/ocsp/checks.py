@@ -91,6 +91,8 @@ class OcspChecks:
             return
         try:
             chain = server.verified_chain(session.peer_certificates_der) if server else session.server_chain_der
+            if not chain and server and tls.verify_if_given:
+                return  # the handshake would have failed if the client needed a certificate
             if not chain:
                 raise OcspError(f"{kind} peer missing TLS verified chains")
             if staples and server is None:

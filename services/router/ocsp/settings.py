@@ -118,7 +118,7 @@ def _check_peer_options(block: TlsBlock) -> None:
     if tls.ocsp_peer is None:
         return
     if block.is_listener and block.kind in ("Client", "Leafnode"):
-        if not tls.verify and not tls.verify_and_map:
+        if not (tls.verify or tls.verify_and_map or tls.verify_if_given):
             raise ValueError("OCSP peer verification for client connections requires TLS verify (mTLS) to be enabled")
     elif tls.insecure:
         raise ValueError("'ocsp_peer' needs a verified certificate chain, so it cannot be combined with 'insecure'")

@@ -40,12 +40,20 @@ class SystemClient:
 
     def publish(self, *, account: int, subject: bytes, reply: bytes = b"", headers: bytes = b"", body: bytes) -> None:
         """Publish a message in `account`."""
+        self._trace_publish(subject, headers, body)
+        self._engine.publish([Message(account, subject, body, reply, headers)])
+
+    def publish_report(self, *, account: int, subject: bytes, body: bytes) -> None:
+        """Publish on a subject that the account has configured. The message follows its service imports."""
+        self._trace_publish(subject, b"", body)
+        self._engine.publish_report(account, subject, body)
+
+    def _trace_publish(self, subject: bytes, headers: bytes, body: bytes) -> None:
         if self._options.trace_verbose:
             self._log.trace(f"{PREFIX} [PUB {subject.decode(errors='replace')}  {len(headers) + len(body)}]")
             payload = traced_payload(headers=headers, body=body, options=self._options)
             if payload:
                 self._log.trace(f"{PREFIX} {format_payload(payload)}")
-        self._engine.publish([Message(account, subject, body, reply, headers)])
 
 
 def traced_payload(*, headers: bytes, body: bytes, options: LogOptions) -> bytes:

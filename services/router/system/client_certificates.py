@@ -24,7 +24,7 @@ _build_verifier = lru_cache(maxsize=4)(build_tls_server)
 def client_chain(engine: ForwardingEngine, context: AuthContext, *, options: Options, log: Logger) -> tuple[str, ...]:
     """Return the chain in PEM from the client's certificate to a root, or nothing if the listener asks for none."""
     tls = _listener_tls(context.connection_type, options)
-    if tls is None or not (tls.verify or tls.verify_and_map):
+    if tls is None or not (tls.verify or tls.verify_and_map or tls.verify_if_given):
         return ()
     presented = engine.peer_certificates([context.cid])[0]
     try:
@@ -39,5 +39,6 @@ def client_chain(engine: ForwardingEngine, context: AuthContext, *, options: Opt
 def _listener_tls(connection_type: ConnectionType, options: Options) -> TlsOptions | None:
     if connection_type is ConnectionType.STANDARD:
         return options.tls
-    block = options.leafnodes if connection_type is ConnectionType.LEAFNODE else options.websocket
+    own = {ConnectionType.LEAFNODE: options.leafnodes, ConnectionType.MQTT: options.mqtt}
+    block = own.get(connection_type, options.websocket)
     return None if block is None else block.tls

@@ -168,7 +168,7 @@ class LatencyReporter:
     def _publish(self, half: _RequesterHalf) -> None:
         with Boundary(self._log, "a service latency report"):
             body = encode_metric(half.measurement, metric_id=self._new_id(), now_ns=half.completed_ns)
-            self._system_client.publish(account=half.event.account, subject=half.event.sample.results, body=body)
+            self._system_client.publish_report(account=half.event.account, subject=half.event.sample.results, body=body)
 
     def _encode_responder(self, responder: Responder) -> bytes:
         if not responder.metadata:

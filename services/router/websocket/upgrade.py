@@ -200,7 +200,8 @@ def _accept(rules: UpgradeRules, head: RequestHead, target: _Target) -> UpgradeA
     if no_masking:
         fields["Nats-No-Masking"] = "true"
     if target.kind is UpgradeKind.MQTT:
-        fields["Sec-Websocket-Protocol"] = "mqtt"
+        offered = head.elements("sec-websocket-protocol")
+        fields["Sec-Websocket-Protocol"] = "mqttv3.1" if "mqttv3.1" in offered and "mqtt" not in offered else "mqtt"
     return UpgradeAccepted(
         response=_encode_response("101 Switching Protocols", [*fields.items(), *options.headers.items()], b""),
         kind=target.kind,

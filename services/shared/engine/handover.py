@@ -241,6 +241,8 @@ class WsOptions(Struct, frozen=True):
     """permessage-deflate was negotiated, without context takeover in either direction."""
     masked_input: bool
     """The peer must mask its frames; false when no-masking was agreed."""
+    binary_only: bool
+    """The protocol inside, which is MQTT, forbids text frames."""
     frame_bytes_max: int | None
     """Largest payload of one outgoing frame; `BROWSER_FRAME_BYTES_MAX` for browsers, None for no limit."""
     fragment_compressed: bool

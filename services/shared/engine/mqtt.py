@@ -71,6 +71,13 @@ class UnsubscribeReceived(Struct, frozen=True):
     """The topic filters."""
 
 
+class SubscriptionsDrained(Struct, frozen=True):
+    """Subscriptions that the client has ended have no message in flight any more, so their consumers can be deleted."""
+
+    numbers: list[int]
+    """Their numbers."""
+
+
 class SessionEnded(Struct, frozen=True):
     """The connection is closed, and its last writes to JetStream have ended."""
 
@@ -82,8 +89,8 @@ class SessionEnded(Struct, frozen=True):
     """Why a request to JetStream failed, or empty."""
 
 
-MqttEvent: TypeAlias = SessionRequested | SubscribeReceived | UnsubscribeReceived | SessionEnded
-"""A step of a session that needs the control plane. Input is paused until it responds."""
+MqttEvent: TypeAlias = SessionRequested | SubscribeReceived | UnsubscribeReceived | SubscriptionsDrained | SessionEnded
+"""A step of a session that needs the control plane. A request pauses the input until the control plane responds."""
 
 
 class MqttSettings(Struct, frozen=True):
@@ -127,6 +134,8 @@ class StoredSubscription(Struct, frozen=True):
     """The subscription identifier; 0 if there is none."""
     grant: Grant
     """Its number and consumer."""
+    is_draining: bool
+    """The client has ended it, and only its messages in flight are delivered."""
 
 
 class SessionStart(Struct, frozen=True):

@@ -199,6 +199,8 @@ class ForwardingEngine:
         """Removes an internal subscription."""
     def publish(self, messages: Sequence[Message]) -> None:
         """Publishes messages, with one wake-up of the thread."""
+    def publish_report(self, account: int, subject: bytes, body: bytes) -> None:
+        """Publishes a message that follows the account's service imports."""
     def hold_commands(self, hold: bool) -> None:
         """While `hold` is set, commands are queued without waking the forwarding thread."""
     def now_ns(self) -> int:
@@ -411,6 +413,7 @@ class TlsServer:
         roots: Sequence[bytes],
         system_roots: bool,
         verify: bool,
+        verify_if_given: bool,
         min_version: str,
         cipher_suites: Sequence[str],
         curves: Sequence[str],

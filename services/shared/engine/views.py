@@ -46,6 +46,17 @@ class SublistStats(Struct, frozen=True):
     """Sum of the fanouts of all cache entries."""
 
 
+class ServerTraffic(Struct, frozen=True):
+    """The traffic exchanged with other servers, by the kind of connection."""
+
+    routes: Traffic = Traffic()
+    """Routes."""
+    gateways: Traffic = Traffic()
+    """Gateways."""
+    leafnodes: Traffic = Traffic()
+    """Leafnodes and hubs."""
+
+
 class AccountView(Struct, frozen=True):
     """An account, for accountz, accstatz and subsz."""
 
@@ -59,6 +70,8 @@ class AccountView(Struct, frozen=True):
     """Slow consumer detections among the account's clients."""
     sublist: SublistStats
     """Sublist statistics."""
+    servers: ServerTraffic = ServerTraffic()
+    """The part of `traffic` exchanged with other servers."""
 
 
 class ConnectionView(Struct, frozen=True):

@@ -47,9 +47,10 @@ def build_tls_server(options: TlsOptions) -> TlsServer:
     verify = options.verify or options.verify_and_map
     return TlsServer(
         certificates=_load_certificates(options),
-        roots=load_roots(options) if verify or options.ca_file else [],
+        roots=load_roots(options) if verify or options.verify_if_given or options.ca_file else [],
         system_roots=not options.ca_file,
         verify=verify,
+        verify_if_given=options.verify_if_given,
         min_version=options.min_version,
         cipher_suites=options.cipher_suites,
         curves=options.curve_preferences,

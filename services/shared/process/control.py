@@ -51,6 +51,12 @@ class LameDuck(Struct, frozen=True, kw_only=True):
     """Supervisor to role: close the client listeners, drain clients, then send `Finished`."""
 
 
+class ReleaseSessions(Struct, frozen=True, kw_only=True):
+    """Supervisor to router: close the MQTT connections while JetStream still runs, then send `Finished`."""
+
+    timeout_ns: int
+
+
 class Reload(Struct, frozen=True, kw_only=True):
     """Supervisor to role: apply these options and reread referenced files.
 
@@ -163,7 +169,16 @@ def _reduce_proxy(
 copyreg.pickle(MappingProxyType, _reduce_proxy)  # Options contain read-only mappings, which pickle rejects by default.
 
 ToRole = (
-    Start | Stop | LameDuck | Reload | ChangeAccounts | ReloadOutcome | StreamsReady | LookupAccount | AccountLookupDone
+    Start
+    | Stop
+    | LameDuck
+    | ReleaseSessions
+    | Reload
+    | ChangeAccounts
+    | ReloadOutcome
+    | StreamsReady
+    | LookupAccount
+    | AccountLookupDone
 )
 ToSupervisor = (
     Ready

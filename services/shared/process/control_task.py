@@ -14,6 +14,7 @@ from services.shared.process.control import (
     ControlChannel,
     LameDuck,
     LookupAccount,
+    ReleaseSessions,
     Reload,
     ReloadOutcome,
     Start,
@@ -21,7 +22,9 @@ from services.shared.process.control import (
     StreamsReady,
 )
 
-SupervisorCommand = Stop | LameDuck | Reload | ReloadOutcome | StreamsReady | LookupAccount | AccountLookupDone
+SupervisorCommand = (
+    Stop | LameDuck | ReleaseSessions | Reload | ReloadOutcome | StreamsReady | LookupAccount | AccountLookupDone
+)
 
 
 async def run_control(
@@ -82,7 +85,15 @@ async def _read_commands(
                 case Reload():
                     options, table = record.options, None
                     await on_command(record)
-                case Stop() | LameDuck() | ReloadOutcome() | StreamsReady() | LookupAccount() | AccountLookupDone():
+                case (
+                    Stop()
+                    | LameDuck()
+                    | ReleaseSessions()
+                    | ReloadOutcome()
+                    | StreamsReady()
+                    | LookupAccount()
+                    | AccountLookupDone()
+                ):
                     await on_command(record)
                 case _:
                     raise TypeError(f"unexpected record from the supervisor: {type(record).__name__}")

@@ -86,9 +86,16 @@ class PeerInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class MetaSnapshot(Struct, frozen=True, kw_only=True):
+    """`pending_entries` counts the entries that the log holds after its last snapshot."""
+
     pending_entries: int
-    pending_size: int
-    last_time: str
+
+
+class ApiBacklog(Struct, frozen=True):
+    """The API requests that a node has accepted and not yet answered. `infos` only read."""
+
+    requests: int = 0
+    infos: int = 0
 
 
 class MetaClusterInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):

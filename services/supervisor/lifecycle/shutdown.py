@@ -1,16 +1,21 @@
 """The shutdown sequence of a node's roles.
 
-Roles are stopped in stages, and each stage exits before the next begins. A role that exceeds its grace period is
-killed. A forced shutdown kills all roles immediately.
+First the routers end their MQTT sessions, because storing a will needs JetStream. Then the roles are stopped in stages,
+and each stage exits before the next begins. A role that exceeds its grace period is killed.
+A forced shutdown kills all roles immediately.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 from msgspec import Struct
 
 from services.supervisor.node.roles import RoleSpec
+
+RELEASE_TIMEOUT_NS: Final = 3_000_000_000
+"""Time for the routers to end their MQTT sessions. The sessions that remain are treated like those of a crashed router."""
 
 
 class RequestStop(Struct, frozen=True, kw_only=True):
@@ -27,15 +32,23 @@ class Kill(Struct, frozen=True, kw_only=True):
 
 
 class Shutdown:
-    """A shutdown in progress. Call `step` whenever a role exits or a deadline passes."""
+    """A shutdown in progress. Call `step` whenever a role exits or a deadline passes.
 
-    __slots__ = ("_deadlines", "_forced", "_killed", "_specs")
+    The stages begin once the roles in `releasing` have ended their MQTT sessions.
+    """
 
-    def __init__(self, specs: Mapping[str, RoleSpec]) -> None:
+    __slots__ = ("_deadlines", "_forced", "_killed", "_release_deadline_ns", "_releasing", "_specs")
+
+    def __init__(self, specs: Mapping[str, RoleSpec], *, releasing: Iterable[str] = (), now_ns: int = 0) -> None:
         self._specs = specs
         self._deadlines: dict[str, int] = {}
         self._killed: set[str] = set()
         self._forced = False
+        self._releasing = set(releasing)
+        self._release_deadline_ns = now_ns + RELEASE_TIMEOUT_NS
+
+    def on_released(self, role: str) -> None:
+        self._releasing.discard(role)
 
     def force(self) -> None:
         """Skip all remaining grace periods."""
@@ -43,7 +56,8 @@ class Shutdown:
 
     def step(self, running: frozenset[str], *, now_ns: int) -> list[RequestStop | Kill]:
         """Return the next actions for the roles still running. Each role gets at most one stop request and one kill."""
-        if not running:
+        self._releasing &= set() if self._forced or now_ns >= self._release_deadline_ns else running
+        if not running or self._releasing:
             return []
         actions: list[RequestStop | Kill] = []
         stage = min(self._specs[role].stop_stage for role in running)
@@ -60,6 +74,8 @@ class Shutdown:
 
     def next_deadline_ns(self, running: frozenset[str]) -> int | None:
         """Return the earliest grace deadline of a running role, if any."""
+        if self._releasing:
+            return self._release_deadline_ns
         return min(
             (deadline for role, deadline in self._deadlines.items() if role in running and role not in self._killed),
             default=None,

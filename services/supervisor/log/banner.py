@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping
 
 from services.shared.config.callout_validation import callout_errors
@@ -65,8 +66,24 @@ def _operator_lines(options: Options) -> Iterator[Line]:
         yield "INF", f"  Operator: {quote(claims.name)}"
         yield "INF", f"  Issued  : {_format_date(claims.issued_s)}"
         yield "INF", f"  Expires : {_format_date(claims.expires_s) if claims.expires_s else 'Never'}"
+    yield from (("WRN", text) for text in list_expired_operators(options))
     if not options.system_account:
         yield "WRN", "Trusted Operators should utilize a System Account"
+
+
+def list_expired_operators(options: Options) -> list[str]:
+    """Return a warning for each trusted operator whose JWT has expired."""
+    if not options.operators.jwts:
+        return []
+    from services.shared.identity.jwt_validation import verify_jwt  # Lazy: only needed in operator mode.
+
+    operators = (verify_jwt(jwt, "operator") for jwt in options.operators.jwts)
+    return [
+        f"The JWT of operator {quote(claims.name)} expired at {_format_date(claims.expires_s)}; "
+        "its accounts are still accepted"
+        for claims in operators
+        if 0 < claims.expires_s < time.time()
+    ]
 
 
 def _format_date(timestamp_s: int) -> str:

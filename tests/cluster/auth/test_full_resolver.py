@@ -14,7 +14,7 @@ import trio
 from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, pair_name
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, user_jwt
+from tests.kit.jwts import UNLIMITED_ACCOUNT, Issuer, account_jwt, full_resolver_config, user_jwt
 from tests.kit.raw_client import Message, RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -166,3 +166,17 @@ async def test_unknown_account_is_rejected_before_the_timeout(kinds: Kinds) -> N
             await unknown.expect_err_and_close("Authorization Violation")
         message = "Account fetch failed: account jwt not found"
         await eventually(lambda: message in servers[0].log_text(), what="the reason in the log")
+
+
+async def test_older_jwt_does_not_replace_a_newer_one() -> None:
+    account = Issuer("account")
+    claims = {"limits": UNLIMITED_ACCOUNT, "type": "account", "version": 2}
+    older, newer = (OPERATOR.issue(account.public, claims, iat=issued_s) for issued_s in (1000, 2000))
+    async with running_server(ServerKind.NATSFLEET, config=CONFIG) as server, raw_client(server) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        for token in (older, newer, newer):
+            assert "data" in (await system.request(UPDATE, token.encode())).json()
+        for subject in (UPDATE, f"$SYS.REQ.ACCOUNT.{account.public}.CLAIMS.UPDATE"):
+            error = (await system.request(subject, older.encode())).json()["error"]
+            assert error["description"] == "jwt update resulted in error - a more recently issued JWT is stored"
+        assert (await system.request(f"$SYS.REQ.ACCOUNT.{account.public}.CLAIMS.LOOKUP")).payload == newer.encode()

@@ -145,7 +145,8 @@ async def test_stuck_letter_is_visible_and_survives_a_crash(fleet, server, js):
     assert await read_payloads(js, "JOBS") == [b"one"]
     await Tool("nats", home=fleet.folder, base_args=["-s", url(server)]).run("consumer", "info", "JOBS", "C")
     await js.api("CONSUMER.DELETE.JOBS.C")
-    assert 'natsfleet_stream_dead_letters_stuck{account="APP",stream="JOBS"} 1' in (await get(server, "/metrics")).text
+    metrics = (await get(server, "/metrics")).text
+    assert 'natsfleet_stream_dead_letters_stuck{account="APP",account_id="APP",stream="JOBS"} 1' in metrics
     await js.api("STREAM.PURGE.JOBS")
     await js.api("STREAM.DELETE.DEAD")
     fleet.restart("n1")

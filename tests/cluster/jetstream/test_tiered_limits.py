@@ -95,3 +95,30 @@ async def test_pushed_tiers_apply_on_nodes_without_clients_of_the_account(fleet,
     assert (await js.publish("S.a", bytes(600)))["error"]["err_code"] == 10002
     await push(5000)
     assert (await js.publish("S.a", bytes(600)))["seq"] == 2
+
+
+async def test_consumer_counts_in_the_tier_of_its_own_replicas(server_kind, tmp_path, dial):
+    operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
+    tiers = {
+        f"R{replicas}": {"disk_storage": 5000, "streams": 1, "consumer": count} for replicas, count in ((1, 3), (3, 1))
+    }
+    jwts = {
+        system: account_jwt(system, operator),
+        account: account_jwt(account, operator, limits={"tiered_limits": tiers}),
+    }
+    config = operator_config(operator, system_account=system.public) + resolver_preload_config(jwts)
+    routes = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    urls = ", ".join(f'"nats://{route}"' for route in routes)
+    with deployment(server_kind, tmp_path) as fleet:
+        for name, route in zip("abc", routes, strict=True):
+            cluster = f'cluster {{ name: C, listen: "{route}", routes: [{urls}] }}'
+            fleet.start(name, config + fleet.jetstream(name) + cluster)
+        js = await log_in(await dial(fleet["a"]), account)
+        await js.create_stream_when_ready("A", num_replicas=3)
+        for replicas, count in ((1, 3), (3, 1)):
+            for number in range(count):
+                await js.create_consumer("A", f"R{replicas}-{number}", num_replicas=replicas)
+            extra = {"durable_name": "NO", "num_replicas": replicas}
+            await js.expect_api_error("CONSUMER.CREATE.A.NO", 10026, stream_name="A", config=extra)
+        info = await js.api("INFO")
+        assert (info["consumers"], info["tiers"]["R1"]["consumers"], info["tiers"]["R3"]["consumers"]) == (4, 3, 1)

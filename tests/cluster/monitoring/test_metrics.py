@@ -37,7 +37,7 @@ async def test_client_engine_and_process_metrics() -> None:
             metrics = await scrape(server)
         assert (metrics["natsfleet_connections"][""], metrics["natsfleet_engine_punts_total"][""]) == (1, 1)
         assert metrics["natsfleet_received_bytes_total"] == {"client": 5, "server": 0}
-        assert metrics["natsfleet_account_sent_messages_total"]["$G"] == 1
+        assert metrics["natsfleet_account_sent_messages_total"]["$G $G"] == 1
         memory = metrics["natsfleet_process_resident_memory_bytes"]
         assert set(memory) == {"supervisor", "router", "monitor"}
         assert all(5_000_000 < size < 500_000_000 for size in memory.values())

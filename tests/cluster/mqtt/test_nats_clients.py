@@ -94,7 +94,7 @@ async def test_stream_stores_deduplicates_and_republishes_mqtt_messages(server, 
 async def test_subject_that_is_no_topic_is_skipped_and_logged(server, mqtt3, login):
     root, device, service = unique(), await mqtt3(server), await login(server)
     await device.subscribe(f"{root}/#")
-    for token in ("c++", "ok"):
+    for token in ("c#", "ok"):
         await service.publish(f"{root}.{token}", b"m")
     assert (await device.next_message()).topic == f"{root}/ok"
     await eventually(lambda: "Dropped a message whose subject is not a valid MQTT topic" in server.log_text())
@@ -148,3 +148,53 @@ async def test_requeue_repeats_the_pending_messages_in_order(server, login):
     assert (await js.request(f"$JS.ACK.{name}.C.1.0.0.0.0", b"-REQUEUE")).payload == b"3"
     await js.pull(name, "C", {"batch": 2})
     assert [(await js.next_delivery()).payload for _ in range(2)] == [b"1", b"3"]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_space_in_a_topic_is_a_plus_in_its_subject(server, mqtt3, login, qos):
+    root, device, service = unique(), await mqtt3(server), await login(server, echo=False)
+    await service.subscribe(f"{root}.*")
+    await device.publish(f"{root}/living room", "on", qos, retain=True)
+    assert (await service.expect_message()).subject == f"{root}.living+room"
+    await device.subscribe(f"{root}/living room", qos)
+    assert (await device.next_message()).topic == f"{root}/living room"
+    await service.publish(f"{root}.living+room", b"off")
+    assert await device.payloads(1) == [b"off"]
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+async def test_nats_client_publishes_with_qos_and_gets_a_pub_ack(server, mqtt5, login, qos):
+    topic, name, live, service = unique(), unique(), await mqtt5(server), await login(server)
+    away = await mqtt5(server, name, SessionExpiryInterval=60)
+    await away.subscribe(topic, 2)
+    await away.disconnect()
+    await live.subscribe(topic, 0)
+    await service.subscribe(topic)
+    async with jetstream_client(server) as js:
+        acks = [
+            await js.publish(topic, b"m", f"Nmqtt-Qos: {qos}", f"Nats-Msg-Id: {topic}", "Unit: K") for _ in range(2)
+        ]
+    assert [(each["stream"], each.get("duplicate", False)) for each in acks] == [
+        ("$MQTT_msgs", False),
+        ("$MQTT_msgs", True),
+    ]
+    assert ((await live.next_message()).qos, (await service.expect_message()).reply) == (0, "")
+    back = await mqtt5(server, name, clean=False)
+    message = await back.next_message()
+    assert (message.qos, message.payload, message.properties.UserProperty) == (qos, b"m", [("Unit", "K")])
+    await back.expect_nothing()
+
+
+async def test_publish_with_qos_needs_only_the_permission_for_its_subject(mqtt3):
+    user = '{ user: a, password: a, permissions { publish: ["open", "$JS.API.>"] } }'
+    users = f"authorization {{ users: [{user}] }}\nno_auth_user: a"
+    async with running_server(ServerKind.NATSFLEET, config=mqtt_config() + users) as server:
+        device = await mqtt3(server)
+        for topic in ("open", "closed"):
+            await device.subscribe(topic, 1)
+        async with jetstream_client(server) as js:
+            assert (await js.publish("open", b"allowed", "Nmqtt-Qos: 1"))["seq"] == 1
+            await js.send("closed", b"denied", headers=header_block("Nmqtt-Qos: 1"))
+            await js.client.expect_match(rb"-ERR 'Permissions Violation for Publish to \"closed\"'\r\n")
+            assert (await js.publish("open", b"again", "Nmqtt-Qos: 1"))["seq"] == 2
+        assert await device.payloads(2) == [b"allowed", b"again"]

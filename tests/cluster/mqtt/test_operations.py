@@ -174,7 +174,7 @@ async def test_metrics_count_connections_messages_and_errors(mqtt3):
         client, invalid = await mqtt3(server), await mqtt3(server)
         for qos in (0, 1, 1, 2):
             await client.publish("a", "m", qos)
-        invalid.send("a b")
+        invalid.send("$MQTT/a")
         await invalid.closed()
         lines = (await get(server, "/metrics")).text.splitlines()
         assert [
@@ -189,7 +189,7 @@ async def test_metrics_count_connections_messages_and_errors(mqtt3):
             "store_failures_total 0",
             "protocol_errors_total 1",
         ]
-        await wait_for_log(server, "MQTT error: a topic cannot contain a space")
+        await wait_for_log(server, "MQTT error: topics below $MQTT are reserved")
 
 
 async def test_restart_of_the_jetstream_node_keeps_connections(mqtt3):
@@ -219,3 +219,68 @@ async def test_retained_messages_of_nats_server_survive_a_migration(tmp_path, mq
         await client.subscribe("state/+", 2)
         message = await client.next_message()
         assert (message.topic, message.payload, message.qos, message.retain) == ("state/a.b", b"kept", 1, True)
+
+
+async def reload(server, config):
+    count = server.log_text().count("Reloaded server configuration")
+    server.write_config(config)
+    server.signal(signal.SIGHUP)
+    await eventually(lambda: server.log_text().count("Reloaded server configuration") > count)
+
+
+async def test_session_resumes_after_consumer_memory_storage_has_changed(mqtt3):
+    async with running_server(OURS, config=mqtt_config()) as server:
+        device = await mqtt3(server, "device", clean=False)
+        await device.subscribe("a", 1)
+        await device.disconnect()
+        await (await mqtt3(server)).publish("a", "queued", 1)
+        await reload(server, mqtt_config("consumer_memory_storage: true"))
+        assert await (await mqtt3(server, "device", clean=False)).payloads(1) == [b"queued"]
+
+
+async def test_connected_client_gets_a_raised_max_ack_pending(mqtt3):
+    async with running_server(OURS, config=mqtt_config("max_ack_pending: 1")) as server:
+        device = await mqtt3(server, manual_ack=True)
+        await reload(server, mqtt_config("max_ack_pending: 10"))
+        await device.subscribe("a", 1)
+        await (await mqtt3(server)).publish_all("a", [b"m"] * 5, 1)
+        assert await device.payloads(5) == [b"m"] * 5
+
+
+@pytest.mark.parametrize("routers", [1, 2])
+async def test_shutdown_publishes_wills(tmp_path, mqtt3, routers):
+    config = f'jetstream {{ store_dir: "{tmp_path}" }}\nfleet {{ routers: {routers} }}\n{mqtt_block()}'
+    async with running_server(OURS, config=config) as server:
+        for name in "abcd":
+            await mqtt3(server, will={"topic": f"status/{name}", "payload": "gone", "qos": 1, "retain": True})
+    async with running_server(OURS, config=config) as server, jetstream_client(server) as js:
+        assert (await js.state("$MQTT_rmsgs"))["messages"] == 4
+
+
+async def test_restricted_reads_cover_stored_messages_by_their_topic(mqtt3):
+    permissions = 'permissions { subscribe { allow: ["eu.>", "_INBOX.>", "$MQTT.>"], deny: "eu.secret" } }'
+    users = f"users: [{{ user: admin, password: admin }}, {{ user: eu, password: eu, {permissions} }}]"
+    config = mqtt_config() + f"accounts {{ A {{ jetstream: enabled, {users} }} }}\nfleet {{ restrict_reads: [A] }}"
+    async with running_server(OURS, config=config) as server, jetstream_client(server, "eu") as js:
+        admin, device = [await mqtt3(server, user=name, password=name) for name in ("admin", "eu")]
+        await device.subscribe("eu/#", 1)
+        for topic in ("us/a", "eu/secret", "eu/a"):
+            await admin.publish(topic, topic, 1, retain=True)
+        assert await device.payloads(1) == [b"eu/a"]
+
+        for subject, is_readable in (("eu.a", True), ("eu.secret", False), ("us.a", False)):
+            stored = f"$MQTT.rmsgs.{subject}"
+            direct = await js.request(f"$JS.API.DIRECT.GET.$MQTT_rmsgs.{stored}")
+            assert (b" 403 " not in direct.header) == is_readable
+            got = await js.api_unchecked("STREAM.MSG.GET.$MQTT_rmsgs", last_by_subj=stored)
+            config = {"filter_subject": stored, "ack_policy": "explicit"}
+            created = await js.api_unchecked("CONSUMER.CREATE.$MQTT_rmsgs", stream_name="$MQTT_rmsgs", config=config)
+            assert [each.get("error", {}).get("code") for each in (got, created)] == [None if is_readable else 403] * 2
+        for source in ("$MQTT.>", "$MQTT.rmsgs.>", "$MQTT.*.us.a"):
+            sources = [
+                {
+                    "name": "$MQTT_rmsgs",
+                    "subject_transforms": [{"src": source, "dest": "eu.>" if source[-1] == ">" else "eu.b"}],
+                }
+            ]
+            assert (await js.api_unchecked("STREAM.CREATE.COPY", name="COPY", sources=sources))["error"]["code"] == 403

@@ -58,7 +58,7 @@ async def test_refused_filters_have_their_reason_and_do_not_affect_others(mqtt5)
     config = mqtt_config() + "max_subscriptions: 2"
     async with running_server(ServerKind.NATSFLEET, config=config) as server, raw_mqtt(server, version=5) as client:
         await client.connect("c")
-        filters = (("a/#/b", 0), ("$MQTT/#", 0), ("$share/g/a", 2), ("b", 0))
+        filters = (("$share/_sys_/a", 0), ("$MQTT/#", 0), ("$share/g/a", 2), ("b", 0))
         await client.send(packet(0x82, b"\0\1\0" + b"".join(field(text) + bytes([qos]) for text, qos in filters)))
         await client.expect(packet(0x90, b"\0\1\0\x8f\x8f\x01\x97"))
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.supervised import DEADLINE_SECONDS, ROOT, eventually, has_exited
+from tests.kit.jwts import Issuer
 
 
 class Server:
@@ -220,3 +221,29 @@ def test_unknown_command_prints_usage() -> None:
 
 def _children(pid: int) -> list[int]:
     return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+@pytest.mark.parametrize(
+    ("new", "code", "text"),
+    [
+        ("port: 4333\nmax_payload: 1000", 0, "a reload can apply configuration file"),
+        ("port: 4444", 2, "needs a restart: config reload not supported for Port"),
+        ("prot: 4333", 1, 'unknown field "prot"'),
+    ],
+)
+def test_test_reload_tells_whether_a_restart_is_needed(tmp_path: Path, new: str, code: int, text: str) -> None:
+    (tmp_path / "old.conf").write_text("port: 4333")
+    (tmp_path / "new.conf").write_text(new)
+    result = run_cli("server", "-c", str(tmp_path / "old.conf"), "--test_reload", str(tmp_path / "new.conf"))
+    assert result.returncode == code and text in result.stderr, result.stderr
+
+
+def test_expired_operator_is_reported(tmp_path: Path) -> None:
+    operator, file = Issuer("operator"), tmp_path / "n.conf"
+    token = operator.issue(operator.public, {"type": "operator", "version": 2}, name="OLD", exp=86400)
+    file.write_text(f'operator: "{token}"\nresolver: MEMORY\nlisten: "127.0.0.1:-1"')
+    warning = 'The JWT of operator "OLD" expired at 1970-01-02'
+    assert warning in run_cli("server", "-c", str(file), "-t").stderr
+    with run_server(tmp_path, "-c", str(file)) as server:
+        server.ports()
+        assert f"[WRN] {warning}" in server.log

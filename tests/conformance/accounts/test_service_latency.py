@@ -257,3 +257,23 @@ async def test_accountz_lists_pending_responses(shared_server: StartServer, logi
     await clients.requester.expect_message()
     detail = (await monitoring.get(server, "/accountz?acc=EXP")).json()["account_detail"]
     assert "responses" not in detail
+
+
+async def test_reports_follow_a_service_import(shared_server: StartServer, login: Dial) -> None:
+    server = shared_server("""accounts {
+      EXP {
+        users: [{ user: e, password: p }], exports: [{ service: price, latency: timing }]
+        imports: [{ service: { account: OPS, subject: collected.shop }, to: timing }]
+      }
+      IMP { users: [{ user: i, password: p }], imports: [{ service: { account: EXP, subject: price } }] }
+      OPS { users: [{ user: o, password: p }], exports: [{ service: "collected.*" }] }
+      SYS {}
+    }
+    system_account: SYS""")
+    responder, requester, collector = [await connect_as(login, server, user) for user in "eio"]
+    for client, subject in ((responder, "price"), (requester, "inbox"), (collector, "collected.*")):
+        await client.subscribe(subject)
+    await requester.publish("price", reply="inbox")
+    await responder.publish((await responder.expect_message()).reply, b"7")
+    report = await collector.expect_message()
+    assert (report.subject, report.json()["status"]) == ("collected.shop", 200)

@@ -224,6 +224,20 @@ async def test_restore_applies_changed_config(js: JetStreamClient) -> None:
         assert response["error"]["err_code"] == 10062, name
 
 
+async def test_restored_empty_backup_keeps_its_first_sequence(js: JetStreamClient) -> None:
+    """`nats backup edit --renumber` writes this state when it has removed every message."""
+    await js.create_stream("EMPTIED")
+    snapshot = await take_snapshot(js, "EMPTIED")
+    await js.api("STREAM.DELETE.EMPTIED")
+    plain = StreamReader().read(snapshot.archive)
+    assert plain.count(b'"first_seq":0') > 0
+    snapshot.response["state"]["first_seq"] = 1
+    await restore(js, encode_uncompressed(plain.replace(b'"first_seq":0', b'"first_seq":1', 1)), snapshot)
+    state = (await js.api("STREAM.INFO.EMPTIED"))["state"]
+    assert (state["first_seq"], state["last_seq"]) == (1, 0)
+    assert (await js.publish("EMPTIED.a"))["seq"] == 1
+
+
 async def test_restore_rechecks_subjects_and_limits_after_upload() -> None:
     account = "accounts { A { jetstream { max_streams: 2, max_file: 3000 }, users: [{user: a, password: a}] } }"
     async with (

@@ -153,6 +153,22 @@ async def test_auth_callout_sees_the_client_id(shared_server, mqtt3, dial):
     await client.expect_nothing()
 
 
+async def test_auth_callout_gets_a_jwt_password_as_jwt(shared_server, mqtt3, dial):
+    server = shared_server(mqtt_config() + callout_config(accounts="DEVICES { jetstream: enabled }"))
+    service = await (await dial(server)).connect(**SERVICE_LOGIN)
+    await service.subscribe(AUTH_SUBJECT)
+    token = user_jwt(Issuer("user"), Issuer("account"), bearer_token=True)
+
+    async def admit():
+        request = decode_request(await service.expect_message())
+        assert request.nats["connect_opts"]["jwt"] == token
+        await service.publish(request.message.reply, request.admit(top={"aud": "DEVICES"}))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(admit)
+        await mqtt3(server, user="u", password=token)
+
+
 async def test_reload_closes_a_removed_user(server_kind, mqtt3):
     def config(*names):
         return (

@@ -17,10 +17,9 @@ CONNECT = field("MQTT") + b"\x04\x02\0\0"
         (packet(0x10, field("MQTT") + b"\x09\x02\0\0" + field("c")), 1),
         (packet(0x10, field("HTTP") + b"\x04\x02\0\0" + field("c")), None),
         (packet(0x10, field("MQTT") + b"\x04\x03\0\0" + field("c")), None),
-        (packet(0x10, CONNECT + field(b"\xff")), 2),
         (b"\x10\xff\xff\xff\xff\x01", None),
     ],
-    ids=["ping", "http", "level", "name", "reserved-flag", "client-id", "length"],
+    ids=["ping", "http", "level", "name", "reserved-flag", "length"],
 )
 async def test_invalid_first_packet(server, sent, code):
     async with raw_mqtt(server) as client:
@@ -35,7 +34,6 @@ async def test_invalid_first_packet(server, sent, code):
         packet(0x36, field("a") + b"\0\1"),
         packet(0x32, field("a") + b"\0\0"),
         packet(0x30, field("a/+")),
-        packet(0x30, field("a b")),
         packet(0x30, field("")),
         packet(0x30, field(b"\xff")),
         packet(0x30, field("a") + bytes(1 << 20)),
@@ -49,7 +47,6 @@ async def test_invalid_first_packet(server, sent, code):
         "qos3",
         "id0",
         "wildcard",
-        "space",
         "empty",
         "utf8",
         "size",

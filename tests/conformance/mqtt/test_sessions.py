@@ -8,7 +8,7 @@ from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
 from tests.kit.mqtt import mqtt_block, mqtt_config, unique
 from tests.kit.raw_mqtt import DUP, PUBACK, PUBCOMP, PUBREC, PUBREL, ack, raw_mqtt
-from tests.kit.servers import running_server
+from tests.kit.servers import ServerKind, running_server
 
 
 async def wait_until_gone(server, client_id):
@@ -58,6 +58,8 @@ async def test_second_connection_takes_the_session_over(server, mqtt3):
     await first.subscribe(topic, 1)
     second = await mqtt3(server, name, clean=False)
     await first.closed()
+    if server.kind is ServerKind.NATSFLEET:  # nats-server discards the will, against MQTT-3.1.2-8
+        assert await watcher.payloads(1) == [b"gone"]
     await watcher.publish(topic, "m", 1)
     assert second.session_present and await second.payloads(1) == [b"m"]
     await watcher.expect_nothing()

@@ -92,3 +92,23 @@ async def test_permissions_appear_in_info_and_routez(shared_server: StartServer)
         page = (await get(server, "/routez")).json()
         assert {name: page[name] for name in expected} == expected
         assert page["routes"][0]["export"] == {"allow": ["a"]} and "import" not in page["routes"][0]
+
+
+async def test_request_crosses_a_route_that_forbids_its_reply_subject(shared_server: StartServer, login: Dial) -> None:
+    """The permissions apply to subjects, so they stop only the response."""
+    server = shared_server(config('import: { deny: "secret.>" }, export: { deny: "secret.>" }'))
+    client = await login(server)
+    async with route_peer(server) as peer:
+        await peer.handshake()
+        await peer.send(b"RS+ X remote\r\nRS+ X secret.theirs\r\n")
+        await peer.read_until_pong()
+        await client.subscribe("local")
+        await client.subscribe("secret.ours", sid="2")
+        await client.publish("remote", b"m", reply="secret.ours")
+        await client.ping_pong()
+        await peer.send(b"RMSG X local secret.theirs 1\r\nm\r\n")
+        assert (await client.expect_message()).reply == "secret.theirs"
+        await client.publish("secret.theirs", b"response")
+        await client.ping_pong()
+        lines = [line.split()[:4] for line in await peer.read_until_pong() if b"secret" in line]
+        assert lines == [[b"RMSG", b"X", b"remote", b"secret.ours"]]

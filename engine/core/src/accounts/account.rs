@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::imports::Imports;
-use crate::monitoring::{SublistStats, Traffic};
+use crate::monitoring::{ServerTraffic, SublistStats, Traffic};
 use crate::subjects::mapping::Mappings;
 use crate::subjects::reserved::SubjectScope;
 use crate::subjects::sublist::{MatchCache, Position, Sublist};
@@ -32,6 +32,7 @@ pub struct Account {
     /// Stream reads obey the reader's subscribe permissions.
     pub(crate) restricts_reads: bool,
     pub(crate) traffic: Traffic,
+    pub(crate) server_traffic: ServerTraffic,
     pub(crate) conns: u32,
     pub(crate) slow_consumers: u64,
     /// Name used in server protocols; empty until the account is registered.
@@ -57,6 +58,7 @@ impl Account {
             trace: None,
             restricts_reads: false,
             traffic: Traffic::default(),
+            server_traffic: ServerTraffic::default(),
             conns: 0,
             slow_consumers: 0,
             name: Box::default(),

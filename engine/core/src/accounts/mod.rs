@@ -182,6 +182,7 @@ impl Accounts {
             traffic: account.traffic,
             slow_consumers: account.slow_consumers,
             sublist: account.sublist_stats(),
+            servers: account.server_traffic,
         })
     }
 

@@ -91,6 +91,7 @@ impl Engine {
         let Some(account) = self.accounts.get_mut(account_id) else { return };
         account.traffic.in_msgs += 1;
         account.traffic.in_bytes += bytes;
+        account.server_traffic.count_received(from_kind, bytes);
         let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
         if !self.check_leafnode_publish(slot, p.subject, now_ns) {
             if let Some(tracing) = &mut self.tracing {

@@ -6,6 +6,7 @@
 use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
+use crate::mqtt::headers::requested_qos;
 use crate::protocol::client::Publish;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
@@ -33,7 +34,11 @@ impl Engine {
             self.conns.reject_publish(slot, Violation::Reply, p.reply);
             return;
         }
-        let trace = p.header_bytes.and_then(|bytes| TraceHeaders::scan(p.body.get(..bytes).unwrap_or(&[])));
+        let headers = p.header_bytes.and_then(|bytes| p.body.get(..bytes));
+        if let Some(qos) = headers.and_then(requested_qos).filter(|_| conn.kind == ConnKind::Client) {
+            return self.publish_with_qos(slot, p, qos, now_ns);
+        }
+        let trace = headers.and_then(TraceHeaders::scan);
         if let Some(headers) =
             trace.filter(|headers| headers.destination.is_some() || headers.ambiguous || account.trace.is_some())
         {
@@ -221,9 +226,10 @@ impl Engine {
         if matched.audited && requester.is_none() && !router.is_jetstream_node() {
             return self.dispatch_api_request(local, message, match_id);
         }
-        let sent = Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line)
-            .on_behalf_of(requester, reads.check.as_deref_mut())
-            .fan_out(local, message, matched, rng);
+        let sent =
+            Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line, &mut account.server_traffic)
+                .on_behalf_of(requester, reads.check.as_deref_mut())
+                .fan_out(local, message, matched, rng);
         account.traffic.out_msgs += sent.out_msgs;
         account.traffic.out_bytes += sent.out_bytes;
         conns.count_sent(sent.out_msgs, sent.out_bytes);
@@ -274,6 +280,23 @@ impl Engine {
         body: &[u8],
         now_ns: u64,
     ) -> u64 {
+        self.publish_own(account, [subject, reply], (header_bytes, body), false, now_ns)
+    }
+
+    /// Publishes a report of the control plane on a subject that the account has configured. Unlike a response, whose
+    /// subject a client chooses, it follows the account's service imports.
+    pub fn publish_report(&mut self, account: u32, subject: &[u8], body: &[u8], now_ns: u64) {
+        self.publish_own(account, [subject, b""], (0, body), true, now_ns);
+    }
+
+    fn publish_own(
+        &mut self,
+        account: u32,
+        [subject, reply]: [&[u8]; 2],
+        (header_bytes, body): (usize, &[u8]),
+        follows_imports: bool,
+        now_ns: u64,
+    ) -> u64 {
         if self.router.is_jetstream_node() {
             let (headers, payload) = body.split_at(header_bytes.min(body.len()));
             return self
@@ -311,7 +334,10 @@ impl Engine {
             borrow_at: None,
             now_ns,
         };
-        let (mut delivered, _) = self.deliver(&message, matched);
+        let (mut delivered, has_services) = self.deliver(&message, matched);
+        if has_services && follows_imports {
+            delivered += self.apply_service_imports(&message, matched);
+        }
         if self.services.is_reply(account, subject) {
             delivered += self.forward_service_response(&message);
         }

@@ -202,6 +202,7 @@ impl Engine {
         let Some(entry) = self.accounts.get_mut(account) else { return 0 };
         entry.traffic.in_msgs += counted;
         entry.traffic.in_bytes += bytes;
+        entry.server_traffic.count_received(from_kind, bytes);
         if is_foreign_gateway && entry.subject_scope(p.subject).is_internal() {
             return 0;
         }

@@ -7,7 +7,7 @@ mod views;
 
 pub use events::{Backlog, Direction, Event, EventQueue, FinalStats, Responder, Violation};
 pub use message_trace::{TraceIngress, TraceOrigin, TraceStep, TracedConn};
-pub use totals::{CountsByKind, Totals, Traffic};
+pub use totals::{CountsByKind, ServerTraffic, Totals, Traffic};
 pub use views::{
     AcceptInfo, AccountView, ConnectionView, GatewayAccountView, InterestMode, InterestReport, PendingRequestView,
     PublishOutcome, Receiver, ServiceRequest, SublistStats, SubscriptionPage, SubscriptionView,

@@ -17,6 +17,47 @@ pub struct Traffic {
     pub out_bytes: u64,
 }
 
+/// The traffic exchanged with other servers, by the kind of connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ServerTraffic {
+    // The remaining fields are optional in Python.
+    /// Routes.
+    pub routes: Traffic,
+    /// Gateways.
+    pub gateways: Traffic,
+    /// Leafnodes and hubs.
+    pub leafnodes: Traffic,
+}
+
+impl ServerTraffic {
+    #[inline]
+    fn of(&mut self, kind: ConnKind) -> Option<&mut Traffic> {
+        match kind {
+            ConnKind::Route => Some(&mut self.routes),
+            ConnKind::GatewayOut | ConnKind::GatewayIn => Some(&mut self.gateways),
+            ConnKind::LeafSpoke | ConnKind::LeafHub => Some(&mut self.leafnodes),
+            _ => None,
+        }
+    }
+
+    /// Counts one message. Connections within this node are ignored.
+    #[inline]
+    pub(crate) fn count_received(&mut self, kind: ConnKind, bytes: u64) {
+        if let Some(traffic) = self.of(kind) {
+            traffic.in_msgs += 1;
+            traffic.in_bytes += bytes;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn count_sent(&mut self, kind: ConnKind, bytes: u64) {
+        if let Some(traffic) = self.of(kind) {
+            traffic.out_msgs += 1;
+            traffic.out_bytes += bytes;
+        }
+    }
+}
+
 /// Event counts by connection kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CountsByKind {

@@ -1,7 +1,7 @@
 //! Snapshots of engine state for monitoring and the control plane.
 
 use crate::imports::LatencySpec;
-use crate::monitoring::totals::Traffic;
+use crate::monitoring::totals::{ServerTraffic, Traffic};
 
 /// Details of a connection that the engine accepted itself. Retained until it authenticates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +142,9 @@ pub struct AccountView {
     pub slow_consumers: u64,
     /// Sublist statistics.
     pub sublist: SublistStats,
+    // The remaining fields are optional in Python.
+    /// The part of `traffic` exchanged with other servers.
+    pub servers: ServerTraffic,
 }
 
 /// A service import request that awaits a response.

@@ -6,7 +6,7 @@ use crate::mqtt::codec::encode::{publish_flags, PACKET_BYTES_MAX};
 use crate::mqtt::codec::properties::{push_property, Value, RESPONSE_TOPIC, SUBSCRIPTION_IDENTIFIER};
 use crate::mqtt::codec::{push_varint, reason, PacketError, SubscriptionOptions, Version};
 use crate::mqtt::headers::{parse_number, push_properties, Summary};
-use crate::mqtt::topic::push_topic;
+use crate::mqtt::topic::{push_topic, Filter, Literals};
 
 /// The highest topic alias that a client may use.
 pub(crate) const TOPIC_ALIAS_MAX: u16 = 256;
@@ -85,6 +85,13 @@ pub(crate) struct Receiver {
     pub options: SubscriptionOptions,
     /// The subscription identifier; 0 if there is none.
     pub identifier: u32,
+    pub literals: Literals,
+}
+
+impl Receiver {
+    pub fn new(filter: &Filter, options: SubscriptionOptions, identifier: u32) -> Self {
+        Self { options, identifier, literals: filter.literals() }
+    }
 }
 
 /// A message to encode as PUBLISH.

@@ -30,7 +30,7 @@ pub struct RequestedSubscription {
     pub is_shared: bool,
 }
 
-/// A step of a session that needs the control plane. Input is paused until it responds.
+/// A step of a session that needs the control plane. A request pauses the input until the control plane responds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MqttEvent {
     /// The client was authenticated. `SessionEnded` always follows.
@@ -49,6 +49,11 @@ pub enum MqttEvent {
     UnsubscribeReceived {
         /// The topic filters.
         filters: Vec<String>,
+    },
+    /// Subscriptions that the client has ended have no message in flight any more, so their consumers can be deleted.
+    SubscriptionsDrained {
+        /// Their numbers.
+        numbers: Vec<u32>,
     },
     /// The connection is closed, and its last writes to JetStream have ended.
     SessionEnded {

@@ -29,6 +29,10 @@ const RESPONSE: &[u8] = b"Nmqtt-Response";
 const CORRELATION: &[u8] = b"Nmqtt-Correlation";
 const PROPERTY: &[u8] = b"Nmqtt-Property";
 const MEDIA_TYPE: &[u8] = b"Content-Type";
+/// A content type that starts or ends with a space, which a header would lose.
+const ESCAPED_MEDIA_TYPE: &[u8] = b"Nmqtt-Type";
+/// With this header, a NATS client asks for QoS 1 or 2.
+const REQUESTED_QOS: &[u8] = b"Nmqtt-Qos";
 /// A service import adds this header.
 const REQUEST_INFO: &[u8] = b"Nats-Request-Info";
 
@@ -84,6 +88,24 @@ impl Block {
         }
         block.escaped(CORRELATION, &[correlation]);
         block
+    }
+
+    /// The headers of the stored and the live copy of a NATS client's message that asks for this QoS.
+    pub fn copies_of(headers: &[u8], qos: u8, subject: &[u8], wall_ms: u64) -> [Vec<u8>; 2] {
+        let is_property = |name| [EXPIRY, FORMAT, RESPONSE, CORRELATION, PROPERTY, ESCAPED_MEDIA_TYPE].contains(&name);
+        let is_internal =
+            |name: &[u8]| [&b"Nmqtt-"[..], b"Nats-Trace-", b"Natsfleet-"].iter().any(|start| name.starts_with(start));
+        let mut stored = Self::new();
+        stored.number(QOS, qos.into());
+        for (name, value) in fields(headers).filter(|&(name, _)| is_property(name) || !is_internal(name)) {
+            stored.line(name, value);
+        }
+        let mut live = Self(stored.0.clone());
+        live.number(STORED, crc32c::crc32c(subject).into());
+        if fields(headers).any(|(name, _)| name == EXPIRY) {
+            stored.number(TIME, wall_ms);
+        }
+        [stored.finish(), live.finish()]
     }
 
     fn with_flags(publish: &Publish<'_>) -> Self {
@@ -143,7 +165,8 @@ impl Block {
             match property {
                 (PAYLOAD_FORMAT, Value::Number(format)) => self.number(FORMAT, format.into()),
                 (MESSAGE_EXPIRY, Value::Number(seconds)) => self.number(EXPIRY, seconds.into()),
-                (CONTENT_TYPE, Value::Bytes(media_type)) => self.line(MEDIA_TYPE, media_type),
+                (CONTENT_TYPE, Value::Bytes(text)) if text.trim_ascii() == text => self.line(MEDIA_TYPE, text),
+                (CONTENT_TYPE, Value::Bytes(text)) => self.escaped(ESCAPED_MEDIA_TYPE, &[text]),
                 (CORRELATION_DATA, Value::Bytes(data)) => self.escaped(CORRELATION, &[data]),
                 (_, Value::Pair(name, value)) if is_header(name, value) && !is_reserved(name) => self.line(name, value),
                 (_, Value::Pair(name, value)) => self.escaped(PROPERTY, &[name, value]),
@@ -156,6 +179,15 @@ impl Block {
         self.0.extend_from_slice(b"\r\n");
         self.0
     }
+}
+
+/// Returns the QoS that a NATS client's message asks for, if that is 1 or 2.
+#[inline]
+pub(crate) fn requested_qos(block: &[u8]) -> Option<u8> {
+    // Few headers have this letter, so most messages are done after one search.
+    memchr::memchr(b'Q', block)?;
+    let (_, value) = fields(block).find(|(name, _)| *name == REQUESTED_QOS)?;
+    parse_number(value).filter(|qos| (1..=2).contains(qos))
 }
 
 /// Whether a user property is read back unchanged from a header.
@@ -279,6 +311,7 @@ pub(crate) fn push_properties(out: &mut Vec<u8>, block: &[u8], summary: &Summary
         match name {
             FORMAT => push(PAYLOAD_FORMAT, Value::Number((value == b"1").into())),
             CORRELATION => push(CORRELATION_DATA, Value::Bytes(&unescape(value))),
+            ESCAPED_MEDIA_TYPE if is_string(&unescape(value)) => push(CONTENT_TYPE, Value::Bytes(&unescape(value))),
             PROPERTY => {
                 let mut parts = value.splitn(2, |&byte| byte == b'=').map(unescape);
                 if let Some((name, value)) =

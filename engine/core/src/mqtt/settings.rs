@@ -46,6 +46,8 @@ pub struct StoredSubscription {
     pub identifier: u32,
     /// Its number and consumer.
     pub grant: Grant,
+    /// The client has ended it, and only its messages in flight are delivered.
+    pub is_draining: bool,
 }
 
 /// A session that the control plane has claimed for a connection.

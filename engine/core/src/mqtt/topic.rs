@@ -1,6 +1,7 @@
-//! Converts between topics and subjects as nats-server does.
+//! Converts between topics and subjects.
 //!
-//! A level becomes a token. An empty level becomes `/`, and a dot becomes `//`.
+//! As in nats-server, a level becomes a token, an empty level becomes `/`, and a dot becomes `//`. A space becomes `+`,
+//! which no topic name can contain.
 
 use crate::mqtt::codec::is_text;
 use crate::subjects::reserved::THROTTLE_QUEUE;
@@ -9,6 +10,8 @@ use crate::subjects::subject;
 /// Subjects of the server's own MQTT traffic. Clients can neither publish nor subscribe to them.
 pub const RESERVED_PREFIX: &[u8] = b"$MQTT.";
 const SHARED_PREFIX: &[u8] = b"$share/";
+pub(crate) const EMPTY: &str = "the topic is empty";
+pub(crate) const MISPLACED_WILDCARD: &str = "the topic has a misplaced wildcard";
 
 /// Appends the subject of a topic name. The error says why there is none.
 #[inline]
@@ -18,7 +21,7 @@ pub fn push_subject(topic: &[u8], out: &mut Vec<u8>) -> Result<(), &'static str>
 
 fn push_levels(topic: &[u8], is_filter: bool, out: &mut Vec<u8>) -> Result<(), &'static str> {
     if topic.is_empty() {
-        return Err("the topic is empty");
+        return Err(EMPTY);
     }
     let start = out.len();
     let mut levels = topic.split(|&byte| byte == b'/').peekable();
@@ -26,15 +29,15 @@ fn push_levels(topic: &[u8], is_filter: bool, out: &mut Vec<u8>) -> Result<(), &
         let is_last = levels.peek().is_none();
         match level {
             b"" => out.push(b'/'),
-            b"+" if is_filter => out.push(b'*'),
+            b"+" | b">" if is_filter => out.push(b'*'),
             b"#" if is_filter && is_last => out.push(b'>'),
             _ if level.iter().all(|byte| !matches!(byte, b'.' | b' ' | b'+' | b'#')) => out.extend_from_slice(level),
             _ => {
                 for &byte in level {
                     match byte {
                         b'.' => out.extend_from_slice(b"//"),
-                        b' ' => return Err("a topic cannot contain a space"),
-                        b'+' | b'#' => return Err("the topic has a misplaced wildcard"),
+                        b' ' => out.push(b'+'),
+                        b'+' | b'#' => return Err(MISPLACED_WILDCARD),
                         _ => out.push(byte),
                     }
                 }
@@ -65,12 +68,64 @@ pub fn push_topic(subject: &[u8], out: &mut Vec<u8>) -> bool {
         let mut rest = if token == b"/" { &[] } else { token };
         while let Some((&byte, after)) = rest.split_first() {
             let (byte, after) = rest.strip_prefix(b"//").map_or((byte, after), |after| (b'.', after));
-            out.push(byte);
+            out.push(if byte == b'+' { b' ' } else { byte });
             rest = after;
         }
     }
     let topic = out.get(start..).unwrap_or(&[]);
-    (1..=usize::from(u16::MAX)).contains(&topic.len()) && is_text(topic) && memchr::memchr2(b'+', b'#', topic).is_none()
+    (1..=usize::from(u16::MAX)).contains(&topic.len()) && is_text(topic) && !topic.contains(&b'#')
+}
+
+/// Checks the syntax that the specification requires of a filter. Only MQTT 5 has a syntax for shared subscriptions.
+pub(crate) fn check_filter(filter: &[u8], has_sharing: bool) -> Result<(), &'static str> {
+    let filter = if has_sharing { split_shared(filter)?.1 } else { filter };
+    let is_valid = |(from_end, level): (usize, &[u8])| {
+        level == b"+" || (level == b"#" && from_end == 0) || memchr::memchr2(b'+', b'#', level).is_none()
+    };
+    match filter.rsplit(|&byte| byte == b'/').enumerate().all(is_valid) {
+        _ if filter.is_empty() => Err(EMPTY),
+        true => Ok(()),
+        false => Err(MISPLACED_WILDCARD),
+    }
+}
+
+/// Splits `$share/<group>/<filter>`. An ordinary filter has no group.
+fn split_shared(filter: &[u8]) -> Result<(Option<&[u8]>, &[u8]), &'static str> {
+    let Some(rest) = filter.strip_prefix(SHARED_PREFIX) else { return Ok((None, filter)) };
+    let mut parts = rest.splitn(2, |&byte| byte == b'/');
+    let group = parts.next().filter(|group| !group.is_empty() && memchr::memchr2(b'+', b'#', group).is_none());
+    Ok((Some(group.ok_or("the share name is invalid")?), parts.next().unwrap_or(&[])))
+}
+
+/// The levels of a filter that are `*` or `>`, as bits by position. MQTT matches them literally. A subject cannot say
+/// that, so the filter's subject has a wildcard there, and each message is checked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Literals {
+    stars: u32,
+    arrows: u32,
+}
+
+impl Literals {
+    fn find(filter: &[u8]) -> Result<Self, &'static str> {
+        let mut found = Self::default();
+        for (level, at) in filter.split(|&byte| byte == b'/').zip(0..) {
+            let bits = match level {
+                b"*" => &mut found.stars,
+                b">" => &mut found.arrows,
+                _ => continue,
+            };
+            *bits |= 1u32.checked_shl(at).ok_or("only the first 32 levels of a filter can be * or >")?;
+        }
+        Ok(found)
+    }
+
+    #[inline]
+    pub(crate) fn match_subject(self, subject: &[u8]) -> bool {
+        let matches = |(token, at): (&[u8], u32)| {
+            (self.stars >> at & 1 == 0 || token == b"*") && (self.arrows >> at & 1 == 0 || token == b">")
+        };
+        self == Self::default() || subject::tokens(subject).zip(0..u32::BITS).all(matches)
+    }
 }
 
 /// A topic filter in terms of subjects.
@@ -78,25 +133,23 @@ pub fn push_topic(subject: &[u8], out: &mut Vec<u8>) -> bool {
 pub struct Filter {
     subject: Box<[u8]>,
     group: Option<Box<[u8]>>,
+    literals: Literals,
 }
 
 impl Filter {
     /// Parses a filter, which may have the form `$share/<group>/<filter>`.
     pub fn parse(filter: &[u8]) -> Result<Self, &'static str> {
-        let (group, filter) = match filter.strip_prefix(SHARED_PREFIX) {
-            None => (None, filter),
-            Some(rest) => {
-                let mut parts = rest.splitn(2, |&byte| byte == b'/');
-                let group = parts.next().filter(|group| is_group(group)).ok_or("the share name is invalid")?;
-                (Some(group.into()), parts.next().unwrap_or(&[]))
-            }
-        };
+        let (group, filter) = split_shared(filter)?;
+        if group.is_some_and(|group| group == b"_sys_" || group == THROTTLE_QUEUE) {
+            return Err("the share name is reserved");
+        }
+        let group = group.map(|name| name.iter().map(|&byte| if byte == b' ' { b'+' } else { byte }).collect());
         let mut subject = Vec::new();
         push_levels(filter, true, &mut subject)?;
         if !subject::is_valid(&subject) || subject::tokens(&subject).nth(subject::TOKENS_MAX).is_some() {
             return Err("the filter is not a valid subject");
         }
-        Ok(Self { subject: subject.into(), group })
+        Ok(Self { subject: subject.into(), group, literals: Literals::find(filter)? })
     }
 
     /// The subject with the filter's wildcards.
@@ -119,9 +172,15 @@ impl Filter {
         self.group.as_deref()
     }
 
+    pub(crate) fn literals(&self) -> Literals {
+        self.literals
+    }
+
     /// Whether a message on this subject is for the filter.
     pub fn matches(&self, subject: &[u8]) -> bool {
-        !hides(&self.subject, subject) && self.subjects().any(|filter| subject::matches(filter, subject))
+        !hides(&self.subject, subject)
+            && self.literals.match_subject(subject)
+            && self.subjects().any(|filter| subject::matches(filter, subject))
     }
 }
 
@@ -129,11 +188,6 @@ impl Filter {
 #[inline]
 pub(crate) fn hides(filter: &[u8], subject: &[u8]) -> bool {
     subject.first() == Some(&b'$') && filter.first() != Some(&b'$')
-}
-
-fn is_group(name: &[u8]) -> bool {
-    let is_reserved = name == b"_sys_" || name == THROTTLE_QUEUE;
-    !name.is_empty() && !is_reserved && !name.iter().any(|byte| matches!(byte, b' ' | b'+' | b'#'))
 }
 
 #[cfg(test)]
@@ -152,6 +206,7 @@ mod tests {
             ("a.b", "a//b"),
             (".", "//"),
             ("a./../é", "a//.////.é"),
+            ("living room/ /a. b", "living+room.+.a//+b"),
         ] {
             let (mut forward, mut back) = (Vec::new(), Vec::new());
             assert_eq!(push_subject(topic.as_bytes(), &mut forward), Ok(()));
@@ -162,10 +217,10 @@ mod tests {
 
     #[test]
     fn invalid_names_have_no_counterpart() {
-        for topic in ["", "a b", "a/+", "#", "$MQTT/msgs/a"] {
+        for topic in ["", "a/+", "#", "$MQTT/msgs/a"] {
             assert!(push_subject(topic.as_bytes(), &mut Vec::new()).is_err(), "{topic}");
         }
-        for subject in [&b"a.+"[..], b"a#", b"\xff", b"/", b"a\x01"] {
+        for subject in [&b"a.#"[..], b"a#", b"\xff", b"/", b"a\x01"] {
             assert!(!push_topic(subject, &mut Vec::new()), "{subject:?}");
         }
     }
@@ -177,8 +232,14 @@ mod tests {
         assert!(
             matches("a/#", "a") && matches("a/#", "a.b.c") && matches("+/+", "/.a") && matches("$share/g/a/+", "a.b")
         );
+        assert!(
+            matches("a/*/>/#", "a.*.>")
+                && !matches("a/*", "a.b")
+                && !matches("a/>", "a.*")
+                && matches("a b/+", "a+b.c")
+        );
         assert!(!matches("#", "$SYS.a") && !matches("+/a", "$SYS.a") && matches("$SYS/#", "$SYS.a"));
-        for filter in ["a/#/b", "a+", "a#", "", "$share/g", "$share//a", "$share/+/a", "$share/_sys_/a", "a/>/b"] {
+        for filter in ["a/#/b", "a+", "a#", "", "$share/g", "$share//a", "$share/+/a", "$share/_sys_/a"] {
             assert!(Filter::parse(filter.as_bytes()).is_err(), "{filter}");
         }
     }

@@ -14,7 +14,7 @@ use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, Control};
 use crate::role_link::stream_input::{
-    Capacity, Intake, Record, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
+    Capacity, Intake, Record, Rejected, RejectionCause, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
 };
 use crate::role_link::stream_output::{decode_messages, MessageWriter, OutgoingMessage};
 use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
@@ -27,6 +27,10 @@ pub const CONTROL_PLANE_WATCH: u64 = 1 << 63;
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 static TOO_MANY_REQUESTS_BODY: LazyLock<String> =
     LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::TooManyRequests.to_json()));
+static LONG_SUBJECT_BODY: LazyLock<String> = LazyLock::new(|| {
+    let error = ErrorCode::MessageTooLarge.to_json().replace("message size", "subject size");
+    format!(r#"{{"error":{error},"stream":"","seq":0}}"#)
+});
 
 /// A subject that a stream stores.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -339,16 +343,18 @@ impl RouterLink {
         capacity: Capacity,
         now_ns: u64,
     ) -> Option<(Vec<u8>, usize)> {
-        for (account, reply) in self.intake.take_rejected() {
+        for Rejected { account, reply, cause } in self.intake.take_rejected() {
+            let (dropped, status, body) = match cause {
+                RejectionCause::Full => {
+                    ("a message over the max_buffered limits", TOO_MANY_REQUESTS, &*TOO_MANY_REQUESTS_BODY)
+                }
+                RejectionCause::LongSubject => {
+                    ("a message with a subject of over 65,535 bytes", &b""[..], &*LONG_SUBJECT_BODY)
+                }
+            };
             match (reply.is_empty(), self.slot) {
-                (true, Some(slot)) => conns.report_drop(slot, "a message over the max_buffered limits", now_ns),
-                _ => drop(self.publish(
-                    conns,
-                    accounts,
-                    account,
-                    [&reply, b"", TOO_MANY_REQUESTS, TOO_MANY_REQUESTS_BODY.as_bytes()],
-                    now_ns,
-                )),
+                (true, Some(slot)) => conns.report_drop(slot, dropped, now_ns),
+                _ => drop(self.publish(conns, accounts, account, [&reply, b"", status, body.as_bytes()], now_ns)),
             }
         }
         let taken = (!self.intake.is_empty()).then(|| self.intake.swap_buffer(std::mem::take(spare)));

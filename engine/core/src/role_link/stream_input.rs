@@ -97,7 +97,7 @@ fn take_slice<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 }
 
 /// Decodes one record and advances `bytes`.
-fn decode_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
+pub fn decode_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
     let length = u32::from_le_bytes(take_array(bytes)?) as usize;
     let mut record = take_slice(bytes, length)?;
     let tag = u32::from_le_bytes(take_array(&mut record)?);
@@ -140,6 +140,21 @@ pub struct Capacity {
     pub publishes: usize,
 }
 
+/// A publish that the stream worker does not get.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Rejected {
+    pub account: u32,
+    pub reply: Box<[u8]>,
+    pub cause: RejectionCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RejectionCause {
+    Full,
+    /// The subject or the reply subject exceeds 65,535 bytes, which a raised `max_control_line` allows.
+    LongSubject,
+}
+
 /// Stream input that the I/O driver has not collected yet.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
@@ -148,8 +163,7 @@ pub(crate) struct Intake {
     publishes: usize,
     /// Remaining capacity, after input that is queued elsewhere.
     capacity: Capacity,
-    /// Account and reply subject of each rejected publish.
-    rejected: Vec<(u32, Box<[u8]>)>,
+    rejected: Vec<Rejected>,
 }
 
 impl Intake {
@@ -161,7 +175,7 @@ impl Intake {
             PUBLISH | TRACED_PUBLISH
                 if self.capacity.publishes == 0 || record.bytes() + PACKET_RESERVE_BYTES > self.capacity.bytes =>
             {
-                self.rejected.push((account, record.reply.into()));
+                self.rejected.push(Rejected { account, reply: record.reply.into(), cause: RejectionCause::Full });
                 return;
             }
             PACKET if record.bytes() > self.capacity.bytes => return,
@@ -173,6 +187,8 @@ impl Intake {
                 self.publishes += 1;
                 self.capacity.publishes -= 1;
             }
+        } else {
+            self.rejected.push(Rejected { account, reply: record.reply.into(), cause: RejectionCause::LongSubject });
         }
     }
 
@@ -189,7 +205,7 @@ impl Intake {
         (std::mem::replace(&mut self.bytes, empty), std::mem::take(&mut self.publishes))
     }
 
-    pub(crate) fn take_rejected(&mut self) -> Vec<(u32, Box<[u8]>)> {
+    pub(crate) fn take_rejected(&mut self) -> Vec<Rejected> {
         std::mem::take(&mut self.rejected)
     }
 }
@@ -237,7 +253,10 @@ mod tests {
         intake.set_capacity(Capacity { bytes: PACKET_RESERVE_BYTES + 100, publishes: 9 });
         intake.enqueue(4, &record(PUBLISH, &[0; 200]));
         assert!(intake.is_empty());
-        assert_eq!(intake.take_rejected(), [(4, b"r".as_slice().into())]);
+        assert_eq!(
+            intake.take_rejected(),
+            [Rejected { account: 4, reply: b"r".as_slice().into(), cause: RejectionCause::Full }]
+        );
         intake.enqueue(4, &record(1, &[0; 200]));
         intake.enqueue(4, &record(PUBLISH, b""));
         assert_eq!(intake.take_rejected().len(), 1);

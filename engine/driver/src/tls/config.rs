@@ -59,6 +59,8 @@ pub struct TlsServerSpec {
     pub roots: Roots,
     /// Whether clients must present a trusted certificate.
     pub verify: bool,
+    /// Without `verify`: clients are asked for a certificate, and one that they present must be trusted.
+    pub verify_if_given: bool,
     /// Minimum protocol version.
     pub min_version: MinVersion,
     /// Names of TLS 1.2 suites; empty for all that are supported. TLS 1.3 suites are fixed.
@@ -92,7 +94,8 @@ impl TlsServer {
         let identities: Arc<[Identity]> = load_pairs(&provider, &spec.certificates)?.into();
         let resolver = ServerCertResolver { identities: identities.clone(), suites: provider.cipher_suites.clone() };
         let trust = TrustStore::new(&spec.roots)?;
-        let verifier = spec.verify.then(|| Arc::new(ClientVerifier(trust)));
+        let verifier = (spec.verify || spec.verify_if_given)
+            .then(|| Arc::new(ClientVerifier { trust, is_optional: !spec.verify }));
         let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(spec.min_version.versions())
             .map_err(rustls_error)?;

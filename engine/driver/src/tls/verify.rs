@@ -47,9 +47,13 @@ pub struct PeerEvidence {
     pub staple: Vec<u8>,
 }
 
-/// Requires a client certificate with a trusted chain.
+/// Requires that a client's certificate has a trusted chain.
 #[derive(Debug)]
-pub(crate) struct ClientVerifier(pub(crate) TrustStore);
+pub(crate) struct ClientVerifier {
+    pub(crate) trust: TrustStore,
+    /// A client may present no certificate.
+    pub(crate) is_optional: bool,
+}
 
 impl ClientVerifier {
     /// Returns the chain from `leaf` to its root.
@@ -59,13 +63,17 @@ impl ClientVerifier {
         intermediates: &[impl AsRef<[u8]>],
         now: UnixTime,
     ) -> Result<Vec<Vec<u8>>, Error> {
-        Ok(self.0.verify(&parse_leaf(leaf)?, intermediates, Purpose::Client, now)?)
+        Ok(self.trust.verify(&parse_leaf(leaf)?, intermediates, Purpose::Client, now)?)
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.hints()
+        self.trust.hints()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
     }
 
     fn verify_client_cert(

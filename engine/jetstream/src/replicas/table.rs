@@ -223,7 +223,7 @@ impl Replicas {
             let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
             self.batch_quota.record(group, replica.stream().open_batches());
             let (replicas, bytes) = (replica.stream().config().num_replicas, replica.stream().bytes());
-            let consumers = replica.stream().total_consumers() as u64;
+            let consumers = replica.stream().visible_consumers() as u64;
             self.quotas.record_usage(
                 group,
                 Some(StreamUsage { account, replicas, storage, bytes, consumers }),
@@ -437,7 +437,7 @@ impl Replicas {
         });
         for group in std::mem::take(&mut self.touched) {
             if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) {
-                let is_isolated = replica.stream().total_consumers() > 0 && raft.is_isolated(group, now_ns);
+                let is_isolated = replica.stream().visible_consumers() > 0 && raft.is_isolated(group, now_ns);
                 self.isolated.extend(is_isolated.then_some(group));
                 replica.stream_mut().set_isolated(is_isolated);
                 replica.stream_mut().deliver(self.now_ns, &mut self.effects);

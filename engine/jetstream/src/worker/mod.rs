@@ -290,9 +290,33 @@ impl StreamWorker {
     }
 
     fn publish(&mut self, group: u32, batch: &[u8]) {
+        // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
         if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
-            return self.replicas.reject_publishes(group, batch, &rejection);
+            let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
+            if !admitted.is_empty() {
+                self.propose_publishes(group, admitted);
+            }
+            return self.replicas.reject_publishes(group, refused, &rejection);
         }
+        self.propose_publishes(group, batch);
+    }
+
+    /// Returns the length of the first messages of a batch that the stream can accept.
+    #[cold]
+    fn admit_by_message(&mut self, group: u32, batch: &[u8]) -> usize {
+        let (mut rest, mut admitted, mut bytes) = (batch, 0, 0);
+        while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
+            bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
+            let unapplied = (replica.queued_bytes() + self.raft.buffered_bytes(group)) as u64;
+            if self.check_publish(group, bytes + unapplied).is_some() {
+                break;
+            }
+            admitted = batch.len() - rest.len();
+        }
+        admitted
+    }
+
+    fn propose_publishes(&mut self, group: u32, batch: &[u8]) {
         let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
         if is_entry_full {
             self.proposer.propose(&mut self.raft, &mut self.replicas, group);

@@ -177,6 +177,13 @@ impl Consumer {
         if self.config.is_push() && !push.bound {
             return Some("no client subscribes to the deliver subject");
         }
+        // A pull would get nothing, so this comes first.
+        if self.is_at_max_ack_pending()
+            && self.leader.redeliveries.is_empty()
+            && self.config.ack_policy != AckPolicy::None
+        {
+            return Some("max_ack_pending is reached");
+        }
         if !self.config.is_push() && self.leader.waiting.list.is_empty() {
             return Some("no client is pulling");
         }
@@ -192,12 +199,6 @@ impl Consumer {
                 .pacing
                 .wait_reason()
                 .or(Some("rate_limit_bps or the replay policy delays the next message"));
-        }
-        if self.is_at_max_ack_pending()
-            && self.leader.redeliveries.is_empty()
-            && self.config.ack_policy != AckPolicy::None
-        {
-            return Some("max_ack_pending is reached");
         }
         let is_eligible =
             |request: &PullRequest| !request.is_held && self.is_eligible(request, self.leader.num_pending.unwrap_or(0));

@@ -26,6 +26,10 @@ impl Expiry {
         self.ttl_deadlines.insert((deadline_ns, seq));
     }
 
+    pub(super) fn has_deadline(&self, deadline_ns: i64, seq: u64) -> bool {
+        self.ttl_deadlines.contains(&(deadline_ns, seq))
+    }
+
     /// Returns the next sequence whose TTL has passed. It stays the next until `pop_deadline`.
     #[inline]
     pub(super) fn next_past_deadline(&self, now_ns: i64) -> Option<u64> {

@@ -167,6 +167,10 @@ impl<B: BlockStorage> Contents<B> {
         self.consumers.set_leader(is_leader, setup, now_ns);
     }
 
+    pub(crate) fn has_deadline(&self, deadline_ns: i64, seq: u64) -> bool {
+        self.expiry.has_deadline(deadline_ns, seq)
+    }
+
     /// Stores a message, starts its TTL and returns its sequence. The caller enforces the limits afterwards.
     #[inline]
     pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, is_leader: bool) -> u64 {

@@ -85,6 +85,7 @@ impl<B: BlockStorage> Stream<B> {
             log: LogProgress::default(),
             traces: Default::default(),
             leader: LeaderSchedule::default(),
+            late_ttls: Default::default(),
             backlog: Default::default(),
             must_expire: false,
             has_diverged: false,
@@ -95,6 +96,7 @@ impl<B: BlockStorage> Stream<B> {
                 stream
                     .restore(&mut Reader(&extra))
                     .ok_or_else(|| OpenError::Corrupt("the stream checkpoint is malformed".into()))?;
+                stream.late_ttls.start(stream.env.config(), &stream.contents, super::late_ttls::AFTER_OPEN_NS);
             }
             None => {
                 stream.contents.store_mut().skip_to(stream.env.config().first_seq.saturating_sub(1));

@@ -181,6 +181,9 @@ impl<B: BlockStorage> Stream<B> {
             let (schedules, store) = self.contents.schedules_mut();
             schedules.skip_missed(store, self.env.time_ns());
         }
+        if !previous.allow_msg_ttl {
+            self.late_ttls.start(self.env.config(), &self.contents, super::late_ttls::AFTER_UPDATE_NS);
+        }
         if previous.retention != self.env.config().retention {
             self.contents.release_from(0, &mut self.env.context(out));
         }

@@ -151,6 +151,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.expiry_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
             self.leader.propose_time(now_ns, out);
         }
+        self.late_ttls.tick(now_ns, &mut self.contents, out);
         let ctx = &mut self.env.context(out);
         self.dead_letters.outbox_mut().tick(now_ns, self.contents.store_mut(), ctx);
         let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
@@ -167,7 +168,7 @@ impl<B: BlockStorage> Stream<B> {
             return Some(i64::MIN);
         }
         let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
-        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns());
+        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns()).min(self.late_ttls.due_ns());
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }
 

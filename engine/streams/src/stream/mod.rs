@@ -27,6 +27,7 @@ mod dispatch;
 mod environment;
 mod info_template;
 mod initial_config;
+mod late_ttls;
 mod leader;
 mod log_progress;
 mod loss;
@@ -72,6 +73,7 @@ pub struct Stream<B: BlockStorage> {
     log: LogProgress,
     traces: tracing::PendingTraces,
     leader: LeaderSchedule,
+    late_ttls: late_ttls::LateTtls,
     backlog: backlog::Backlog,
     /// Expiry stopped at an unreadable message, and must end before the next record is applied.
     must_expire: bool,

@@ -93,6 +93,12 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.consumers().names().len()
     }
 
+    /// Returns what a message of these lengths adds to the stream's bytes.
+    #[inline]
+    pub fn message_size(&self, subject: usize, headers: usize, payload: usize) -> u64 {
+        self.contents.store().message_size(subject, headers, payload)
+    }
+
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {

@@ -86,7 +86,10 @@ def sum_streams(account: Account, by_group: Mapping[int, Usage]) -> AccountUsage
             total.memory += current.bytes * len(assignment.peers)
         else:
             total.file += current.bytes * len(assignment.peers)
-        total.consumers += current.consumers
+        if current.by_replicas is None:
+            total.consumers += current.consumers
+        for replicas, count in (current.by_replicas or {}).items():
+            usage[replicas].consumers += count
     return usage
 
 
@@ -95,7 +98,8 @@ def prepare_account_info(account: Account, usage: AccountUsage, *, domain: str) 
     totals = encode_json(_summarize(account, None, usage, None if account.is_tiered else account.limits))
     tiers = None
     if account.limits is not None and account.is_tiered:
-        counts = sorted({tier.replicas for tier in account.limits.tiers} | account.totals.tiers.keys())
+        occupied = {replicas for replicas, total in usage.items() if total.consumers}
+        counts = sorted({tier.replicas for tier in account.limits.tiers} | account.totals.tiers.keys() | occupied)
         by_name = {f"R{count}": _summarize(account, count, usage, account.limits_for(count)) for count in counts}
         tiers = Raw(encode_json(by_name))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import IO
 
 from msgspec.structs import replace
@@ -156,10 +157,13 @@ class BackupHandlers:
                 self._capacity.check_restore(account, config, size, used)
             await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
 
-        consumers = await self._backups.load(store, spool, state)
+        backup = await self._backups.load(store, spool, state)
+        if backup.bounds.first_seq and not backup.bounds.last_seq:
+            with suppress(ApiError):  # a leader of release 0.2.0 does not know the call, and reports sequence 0
+                await self._rpc.call_leader(stream.group, messages.MarkEmptied())
         used = await self._fetch_usage(account)
         self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
-        for step in build_restore_steps(consumers, config, now=now):
+        for step in build_restore_steps(backup.consumers, config, now=now):
             await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
 

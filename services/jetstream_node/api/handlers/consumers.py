@@ -20,6 +20,7 @@ from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.info import ConsumerInfo
+from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
@@ -120,7 +121,7 @@ class ConsumerHandlers:
         config = validation.normalize_config(
             config,
             stream=stream.config,
-            limits=self._effective_limits(account, stream),
+            limits=self._effective_limits(account, stream, config),
             pedantic=params.pedantic,
             existing=existing.config if existing else None,
         )
@@ -129,7 +130,9 @@ class ConsumerHandlers:
             if action == "update":
                 raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
             if not (config.direct or config.sourcing):
-                self._capacity.check_consumer(account, stream, index.counted)
+                replicas = count_consumer_replicas(config, stream.config)
+                alike = index.count_with_replicas(replicas, stream.config)
+                self._capacity.check_consumer(account, stream, replicas=replicas, counted=index.counted, alike=alike)
             _check_workqueue(stream, index, config, name=name, is_new=True)
         else:
             read_scope.check_consumer(existing.config, stream.config)
@@ -154,10 +157,11 @@ class ConsumerHandlers:
             )
         return _add_identity(info, stream, is_wanted=config.direct or config.sourcing)
 
-    def _effective_limits(self, account: Account, stream: Stream) -> JetStreamLimits:
+    def _effective_limits(self, account: Account, stream: Stream, config: ConsumerConfig) -> JetStreamLimits:
         """Return the stricter of the server's and the account's limits."""
         server_limits = self._settings.options.limits
-        account_limits = account.limits_for(stream.config.num_replicas)
+        own_tier = account.limits_for(count_consumer_replicas(config, stream.config))
+        account_limits = own_tier or account.limits_for(stream.config.num_replicas)
         if account_limits is None or account_limits.max_ack_pending <= 0:
             return server_limits
         candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending)

@@ -27,6 +27,8 @@ _HEADER: Final = b"\r\nNatsfleet-Reader: "
 _UNKNOWN: Final = "?"
 _ALL: Final = ">"
 _FULL_WILDCARD: Final = re.compile(r"(?<![^.])>(?![^.])")
+_MQTT_COPY: Final = re.compile(r"\A\$MQTT\.r?msgs\.")
+_MAY_BE_MQTT_COPY: Final = re.compile(r"(?:\$MQTT|\*)\.(?:(?:r?msgs|\*)\.(.+)|(>))")
 _FORBIDDEN: Final = 403
 _UNKNOWN_TEXT: Final = (
     "the account restricts stream reads, and the reader's subscribe permissions are unknown: it is connected to a "
@@ -71,7 +73,7 @@ class ReadScope:
 
     def check_lookup(self, subject_filter: str) -> None:
         """Reject a filter that selects no readable subject, so that the answer does not reveal whether one exists."""
-        wanted = subject_filter or _ALL
+        wanted = _MQTT_COPY.sub("", subject_filter or _ALL)
         for each in self._sets:
             if not any(overlap(entry, wanted) for entry in each.allow) or any(
                 covers(entry, wanted) for entry in each.deny
@@ -138,11 +140,20 @@ class ReadScope:
         return self._find_rejected(filters, deny_must_cover=False)
 
     def _find_rejected(self, subjects: Sequence[str], *, deny_must_cover: bool) -> set[str]:
-        rejected: set[str] = set()
+        """The stored copies of MQTT messages need the permission for the subjects of their topics."""
+        originals = {subject: found for subject in subjects if (found := _find_mqtt_original(subject)) is not None}
+        checked = [*subjects, *originals.values()]
+        unlisted, denied = set[str](), set[str]()
         for each in self._sets:
-            rejected |= set(subjects) - _select(subjects, each.allow, covering=True)
-            rejected |= _select(subjects, each.deny, covering=deny_must_cover)
-        return rejected
+            unlisted |= set(checked) - _select(checked, each.allow, covering=True)
+            denied |= _select(checked, each.deny, covering=deny_must_cover)
+        return {
+            subject
+            for subject in subjects
+            if not denied.isdisjoint((subject, originals.get(subject)))
+            or (subject in unlisted and not _MQTT_COPY.match(subject))
+            or (originals.get(subject) in unlisted and subject.startswith("$MQTT."))
+        }
 
     def _build_selection_error(self, action: str) -> ApiError:
         return self._build_error(f"{action} selects subjects that the user may not subscribe to; narrow its filter")
@@ -155,6 +166,12 @@ class ReadScope:
 def _select(subjects: Sequence[str], entries: Sequence[str], *, covering: bool) -> set[str]:
     """Return the subjects that one of `entries` overlaps with or, with `covering`, covers."""
     return {subjects[index] for group in find_overlaps(entries, subjects, covering=covering) for index in group.right}
+
+
+def _find_mqtt_original(subject: str) -> str | None:
+    """If a subject or filter matches stored copies of MQTT messages, return the one that matches their topics."""
+    found = _MAY_BE_MQTT_COPY.fullmatch(subject)
+    return None if found is None else found[1] or found[2]
 
 
 def _list_filters(source: StreamSource) -> list[str]:

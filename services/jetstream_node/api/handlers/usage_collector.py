@@ -51,11 +51,16 @@ class UsageCollector:
         return rounds.usage
 
     async def _collect(self, account: Account) -> AccountUsage:
-        local = messages.LedTotals(self._store.led_totals(account.number))
-        usage = sum_led_totals(account, [local])
-        if usage is None:
-            usage = sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])
+        # The totals count each consumer in the tier of its stream, but one with fewer replicas belongs to another.
+        has_mixed_tiers = account.is_tiered and any(replicas > 1 for replicas in account.totals.tiers)
+        usage = None if has_mixed_tiers else await self._collect_totals(account)
         if usage is None:
             groups = [stream.group for stream in account.streams.values()]
             usage = sum_streams(account, await self._rpc.call_leaders(groups, messages.GetUsage()))
         return usage
+
+    async def _collect_totals(self, account: Account) -> AccountUsage | None:
+        local = messages.LedTotals(self._store.led_totals(account.number))
+        if (usage := sum_led_totals(account, [local])) is not None:
+            return usage
+        return sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])

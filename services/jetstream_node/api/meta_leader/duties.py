@@ -11,6 +11,7 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import domain_leader_elected
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
+from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.wire.times import rfc3339
 
 
@@ -39,7 +40,10 @@ class MetaLeaderTasks:
                 await self._assigner.evacuate(node_id, removed=True, now=rfc3339(time.time_ns()))
         if self._context is not None and self._publisher.system is not None:
             cluster = build_meta_info(
-                self._context, await self._store.operate(GroupStatus(META)), nodes=self._machine.nodes
+                self._context,
+                await self._store.operate(GroupStatus(META)),
+                nodes=self._machine.nodes,
+                backlog=ApiBacklog(),
             )
             if cluster.leader:
                 self._publisher.advise(self._publisher.system, domain_leader_elected(cluster))

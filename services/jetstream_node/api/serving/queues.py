@@ -42,6 +42,9 @@ class RequestQueue(Generic[T]):
         self._tasks = 0
         self._busy_ns = 0
 
+    def __len__(self) -> int:
+        return self._count
+
     def offer(self, request: T, *, size_bytes: int, limit: int) -> bool:
         """Add a request, or return False if the queue is full. Requests start in the order of their arrival."""
         if self._count >= limit or self._bytes >= QUEUE_BYTES_MAX:

@@ -38,6 +38,7 @@ from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import REQUEST_TAG, Subscription
 from services.shared.engine.native import StreamWorker
+from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -119,6 +120,9 @@ class ApiServer:
             self._nursery = nursery
             task_status.started()
             await self.overload.run()
+
+    def backlog(self) -> ApiBacklog:
+        return ApiBacklog(sum(map(len, self._request_queues.values())), sum(map(len, self._info_queues.values())))
 
     async def wait_idle(self, *, timeout_s: float) -> None:
         """Wait until every request has been handled or deferred to another node."""

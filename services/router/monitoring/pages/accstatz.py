@@ -21,14 +21,16 @@ class AccountStatzOptions(RequestOptions, frozen=True, kw_only=True):
 
 
 class Volume(Struct, frozen=True):
-    msgs: int = 0
-    bytes: int = 0
+    msgs: int
+    bytes: int
 
 
 class AccountVolume(Volume, frozen=True):
-    gateways: Volume = Volume()
-    routes: Volume = Volume()
-    leafs: Volume = Volume()
+    """All of an account's traffic in one direction, and the parts of it that other servers account for."""
+
+    gateways: Volume
+    routes: Volume
+    leafs: Volume
 
 
 class AccountStat(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -57,7 +59,9 @@ class AccountStatz(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def account_stat(view: AccountView, *, name: str, label: str = "", leafnodes: int = 0) -> AccountStat:
     """Render one account's statistics. `label` is its display name."""
-    traffic = view.traffic
+    parts = (view.traffic, view.servers.gateways, view.servers.routes, view.servers.leafnodes)
+    sent, *sent_to = (Volume(each.out_msgs, each.out_bytes) for each in parts)
+    received, *received_from = (Volume(each.in_msgs, each.in_bytes) for each in parts)
     return AccountStat(
         acc=name,
         name=label or name,
@@ -65,8 +69,8 @@ def account_stat(view: AccountView, *, name: str, label: str = "", leafnodes: in
         leafnodes=leafnodes,
         total_conns=view.connections + leafnodes,
         num_subscriptions=view.sublist.subscriptions,
-        sent=AccountVolume(traffic.out_msgs, traffic.out_bytes),
-        received=AccountVolume(traffic.in_msgs, traffic.in_bytes),
+        sent=AccountVolume(sent.msgs, sent.bytes, *sent_to),
+        received=AccountVolume(received.msgs, received.bytes, *received_from),
         slow_consumers=view.slow_consumers,
     )
 

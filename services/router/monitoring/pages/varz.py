@@ -82,13 +82,6 @@ class KindCounts(Struct, frozen=True, kw_only=True, omit_defaults=True):
     leafs: int
 
 
-class DiskWaits(Struct, frozen=True):
-    waiters: int = 0
-    waits: int = 0
-    wait_time: int = 0
-    max_wait_time: int = 0
-
-
 class Proxies(Struct, frozen=True, kw_only=True, omit_defaults=True):
     trusted: list[ProxyInfo] = []
 
@@ -164,7 +157,6 @@ class Varz(Struct, frozen=True, kw_only=True, omit_defaults=True):
     system_account: str = ""
     slow_consumer_stats: KindCounts
     stale_connection_stats: KindCounts
-    disk_io_wait_stats: DiskWaits
     ocsp_peer_cache: Mapping[str, object] | None = None
     tls_cert_not_after: str = ""
     proxies: Proxies | None = None
@@ -281,7 +273,6 @@ def varz(
         system_account=config.system_account,
         slow_consumer_stats=by_kind(totals.newly_slow),
         stale_connection_stats=by_kind(totals.stale_connections),
-        disk_io_wait_stats=DiskWaits(),
         ocsp_peer_cache=ocsp_cache or None,
         tls_cert_not_after=certificate_expiry(config, NATS_LISTENER),
         proxies=Proxies(trusted=[ProxyInfo(key=key) for key in options.proxies.trusted]) if options.proxies else None,

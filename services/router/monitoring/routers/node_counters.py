@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from services.shared.engine.views import AccountView, Totals, Traffic
+from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
 
 T = TypeVar("T")
 
@@ -30,6 +30,7 @@ class AccountCounters(msgspec.Struct, array_like=True):
     connections: int
     traffic: Traffic
     slow_consumers: int
+    servers: ServerTraffic = ServerTraffic()
 
 
 class Counters(msgspec.Struct):
@@ -44,7 +45,7 @@ class Counters(msgspec.Struct):
         return cls(
             totals=replace(totals, subs=0),  # Each router already counts the others' interest among its subscriptions.
             accounts={
-                name: AccountCounters(view.connections, view.traffic, view.slow_consumers)
+                name: AccountCounters(view.connections, view.traffic, view.slow_consumers, view.servers)
                 for name, view in accounts
                 if view.connections or view.traffic != Traffic()
             },
@@ -59,4 +60,5 @@ class Counters(msgspec.Struct):
             connections=view.connections + extra.connections,
             traffic=add_counters(view.traffic, extra.traffic),
             slow_consumers=view.slow_consumers + extra.slow_consumers,
+            servers=add_counters(view.servers, extra.servers),
         )

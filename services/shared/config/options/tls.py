@@ -46,13 +46,15 @@ class TlsOptions(Struct, frozen=True, kw_only=True):
 
     `handshake_first_delay_ns` is None to send INFO first, 0 to handshake first, or the delay before falling back to
     INFO. `certificates_listed` means a `certs` array was used. `insecure` applies only to outbound connections.
-    `check_known_urls` accepts only servers whose certificate matches a configured URL.
+    `verify_if_given` is `verify: optional`. `check_known_urls` accepts only servers whose certificate matches a
+    configured URL.
     """
 
     certificates: tuple[TlsCertificate, ...] = ()
     certificates_listed: bool = False
     ca_file: str = ""
     verify: bool = False
+    verify_if_given: bool = False
     verify_and_map: bool = False
     insecure: bool = False
     check_known_urls: bool = False

@@ -177,6 +177,12 @@ def _boolean(entry: Entry) -> bool:
     raise entry.error(f"error parsing tls config, expected '{entry.key.lower()}' to be a boolean")
 
 
+def _verify(entry: Entry) -> dict[str, object]:
+    if isinstance(entry.value.data, str) and entry.value.data.lower() == "optional":
+        return {"verify_if_given": True}
+    return {"verify": _boolean(entry)}
+
+
 def _verify_and_map(entry: Entry) -> dict[str, object]:
     mapped = _boolean(entry)
     return {"verify_and_map": mapped, "verify": True} if mapped else {"verify_and_map": False}
@@ -294,7 +300,7 @@ _RULES: Final = table(
     ("key_file", "key_file", _file),
     ("certs certificates", "*", _certificates),
     ("ca_file", "ca_file", _file),
-    ("verify", "verify", _boolean),
+    ("verify", "*", _verify),
     ("verify_and_map", "*", _verify_and_map),
     ("verify_cert_and_check_known_urls", "*", _known_urls),
     ("insecure", "insecure", _boolean),

@@ -13,15 +13,16 @@ from services.jetstream_node.cluster.info import (
     build_meta_info,
     build_move_info,
     build_offline_info,
-    count_consumer_replicas,
     format_group_name,
 )
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.shared.engine.operations import RaftStatus
+from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.wire.go_json.decoding import from_json
 from tests.kit.json_values import returning_json
 from tests.unit.jetstream_node.cluster.test_announcements import ONE, OTHER
@@ -66,7 +67,9 @@ def test_all_peers_are_listed_without_leader() -> None:
 
 
 def test_meta_info_reports_size_and_quorum() -> None:
-    info = returning_json(build_meta_info)(CONTEXT, make_status(make_follower(2), make_follower(3)), nodes=[1, 2, 3])
+    status = make_status(make_follower(2), make_follower(3))
+    info = returning_json(build_meta_info)(CONTEXT, status, nodes=[1, 2, 3], backlog=ApiBacklog(requests=2, infos=1))
+    assert (info["pending"], info["pending_requests"], info["pending_infos"]) == (3, 2, 1)
     assert (info["leader"], info["cluster_size"], info["quorum_needed"]) == ("n1", 3, 2)
 
 

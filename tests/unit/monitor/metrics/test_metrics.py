@@ -90,11 +90,12 @@ def test_engine_and_process_metrics() -> None:
 def test_server_connections_have_separate_counters() -> None:
     samples = scrape()
     route = load_recorded_page("routez-cluster")["routes"][1]
-    labels = {"remote": route["remote_name"], "account": "", "cid": str(route["rid"])}
+    labels = {"remote": route["remote_name"], "account": "", "account_id": "", "cid": str(route["rid"])}
     assert get_sample(samples, "natsfleet_route_received_messages_total", **labels) == route["in_msgs"]
     assert get_sample(samples, "natsfleet_route_round_trip_seconds", **labels) == 0.000231
     assert get_sample(samples, "natsfleet_gateway_sent_bytes_total", remote="GB", direction="outbound", cid="6") == 6566
-    assert get_sample(samples, "natsfleet_leafnode_sent_messages_total", remote="leaf1", account="APP", cid="25") == 3
+    labels = {"remote": "leaf1", "account": "APP", "account_id": "APP", "cid": "25"}
+    assert get_sample(samples, "natsfleet_leafnode_sent_messages_total", **labels) == 3
 
 
 def test_certificate_expiry_per_listener() -> None:
@@ -108,11 +109,11 @@ def test_certificate_expiry_per_listener() -> None:
 def test_accounts_over_limit_are_counted_as_omitted() -> None:
     accstatz = load_recorded_page("accstatz-single-unused")
     accstatz["account_statz"] = [
-        {**accstatz["account_statz"][0], "name": f"A{number}"} for number in range(ROWS_MAX + 7)
+        {**accstatz["account_statz"][0], "name": f"A{number}", "acc": f"K{number}"} for number in range(ROWS_MAX + 7)
     ]
     samples = scrape(accstatz=accstatz)
     reported = [labels for name, labels in samples if name == "natsfleet_account_connections"]
-    assert reported == [(("account", f"A{number}"),) for number in range(ROWS_MAX)]
+    assert reported == [(("account", f"A{number}"), ("account_id", f"K{number}")) for number in range(ROWS_MAX)]
     assert get_sample(samples, "natsfleet_metrics_left_out", kind="account") == 7
     assert get_sample(samples, "natsfleet_metrics_left_out", kind="route") == 0
 

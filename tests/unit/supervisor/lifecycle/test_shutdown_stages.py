@@ -1,6 +1,6 @@
 """Tests for the shutdown order and grace periods of roles."""
 
-from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
+from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
 from services.supervisor.node.roles import RoleSpec
 
 
@@ -51,3 +51,14 @@ def test_forced_shutdown_kills_all_stages() -> None:
 
 def test_no_actions_without_running_roles() -> None:
     assert make_shutdown(router=0).step(frozenset(), now_ns=0) == []
+
+
+def test_stages_wait_until_the_routers_have_ended_their_mqtt_sessions_or_time_out() -> None:
+    specs = {"router": RoleSpec(name="router", module="m", comm="c", stop_grace_ns=100)}
+    running, stop = frozenset(specs), [RequestStop(role="router", grace_ns=100)]
+    quick, slow = (Shutdown(specs, releasing=["router"]) for _ in range(2))
+    assert quick.step(running, now_ns=0) == slow.step(running, now_ns=0) == []
+    quick.on_released("router")
+    assert quick.step(running, now_ns=1) == stop
+    assert slow.next_deadline_ns(running) == RELEASE_TIMEOUT_NS
+    assert slow.step(running, now_ns=RELEASE_TIMEOUT_NS) == stop

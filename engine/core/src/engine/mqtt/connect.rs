@@ -12,7 +12,7 @@ use crate::mqtt::codec::properties::*;
 use crate::mqtt::codec::{encode, next_packet, reason, Connect, Decoded, Packet, PacketError, Publish, Version};
 use crate::mqtt::endpoint::{Format, Phase, TOPIC_ALIAS_MAX};
 use crate::mqtt::session::{Host, WAITING_MAX};
-use crate::mqtt::{MqttEvent, SessionRequest, SessionStart};
+use crate::mqtt::{MqttEvent, MqttSettings, SessionRequest, SessionStart};
 use crate::protocol::errors::CloseReason;
 
 /// The advertised maximum packet size leaves this much of the maximum payload for headers.
@@ -60,6 +60,13 @@ impl Engine {
             true => format!("auto-{:016x}{:016x}", self.rng.next_u64(), self.rng.next_u64()),
             false => text(connect.client_id),
         };
+        let assigned_id = is_id_assigned.then_some(client_id.as_str());
+        if connack(version, false, 1, assigned_id, &self.mqtt.settings).len() > packet_bytes_max {
+            return Err(PacketError {
+                code: reason::PACKET_TOO_LARGE,
+                text: "CONNACK exceeds the client's maximum packet size",
+            });
+        }
         // The control plane authenticates this like the CONNECT of a NATS client.
         let json = serde_json::json!({
             "user": text(connect.user), "pass": text(connect.password), "mqtt_client": client_id,
@@ -68,7 +75,7 @@ impl Engine {
         conn.paused = true;
         self.conns.emit(Event::ConnectReceived { cid, json: json.to_string().into_bytes().into(), accept_info });
 
-        let is_kept_forever = version == Version::V3 && !connect.clean_start;
+        let is_kept_forever = version != Version::V5 && !connect.clean_start;
         let request = SessionRequest {
             client_id,
             clean_start: connect.clean_start,
@@ -134,25 +141,12 @@ impl Engine {
         let Some(entry) = self.mqtt.sessions.get(&cid) else { return };
         let Some((slot, handshake)) = entry.slot.zip(entry.handshake.as_ref()) else { return };
         let payload_max = self.conns.get(slot).map_or(0, |conn| conn.admission.payload_max);
-        let packet_max =
-            payload_max.saturating_sub(HEADER_BYTES.min(payload_max / 2)).min(encode::PACKET_BYTES_MAX as u64);
-        let assigned_id = Value::Bytes(handshake.request.client_id.as_bytes());
-        let properties = encode::properties(
-            [
-                Some((RECEIVE_MAXIMUM, Value::Number(WAITING_MAX.into()))),
-                Some((TOPIC_ALIAS_MAXIMUM, Value::Number(TOPIC_ALIAS_MAX.into()))),
-                Some((MAXIMUM_PACKET_SIZE, Value::Number(packet_max.max(1) as u32))),
-                handshake.is_id_assigned.then_some((ASSIGNED_CLIENT_IDENTIFIER, assigned_id)),
-                self.mqtt.settings.reject_qos2_publish.then_some((MAXIMUM_QOS, Value::Number(1))),
-            ]
-            .into_iter()
-            .flatten(),
-        );
+        let assigned_id = handshake.is_id_assigned.then_some(handshake.request.client_id.as_str());
+        let packet = connack(entry.format.version, start.is_present, payload_max, assigned_id, &self.mqtt.settings);
         let (receive_max, payload_max) = (handshake.receive_max, usize::try_from(payload_max).unwrap_or(usize::MAX));
         self.with_session(cid, now_ns, |session, host| {
             session.start(host, start, receive_max, payload_max)?;
-            let connack = encode::connack(host.format().version, start.is_present, reason::SUCCESS, &properties);
-            host.send(&connack.unwrap_or_default());
+            host.send(&packet);
             Ok(())
         });
         let Some(entry) = self.mqtt.sessions.get_mut(&cid).filter(|entry| entry.slot.is_some()) else { return };
@@ -164,7 +158,6 @@ impl Engine {
     /// Tells an MQTT client why the server closes its connection, and ends its session.
     pub(in crate::engine) fn close_mqtt(&mut self, slot: u32, reason: CloseReason) {
         let Some(endpoint) = self.conns.get(slot).and_then(|conn| conn.mqtt.as_ref()) else { return };
-        let version = endpoint.format.version;
         if let Some(code) = reason::for_close(reason, endpoint.phase == Phase::AwaitingConnack) {
             self.send_close_code(slot, code, reason.as_str());
         }
@@ -172,9 +165,7 @@ impl Engine {
         let Some(entry) = self.mqtt.sessions.get_mut(&cid) else { return };
         entry.slot = None;
         self.mqtt.totals.conns -= u64::from(entry.handshake.is_none());
-        // nats-server discards the will of a client that is taken over. MQTT 5 requires it.
-        let is_discarded = reason == CloseReason::DuplicateClientId && version == Version::V3;
-        entry.will_subject.take_if(|subject| is_discarded || !self.conns.may_publish(slot, subject));
+        entry.will_subject.take_if(|subject| !self.conns.may_publish(slot, subject));
         self.mqtt.schedule(cid);
     }
 
@@ -189,8 +180,31 @@ impl Engine {
             Phase::Connected if format.version == Version::V5 => Some(encode::disconnect(code, &properties)),
             _ => None,
         };
-        packet.into_iter().for_each(|packet| self.conns.send_packet(slot, &packet));
+        packet
+            .into_iter()
+            .filter(|packet| packet.len() <= format.packet_bytes_max)
+            .for_each(|packet| self.conns.send_packet(slot, &packet));
     }
+}
+
+/// Returns the CONNACK that accepts a client.
+fn connack(
+    version: Version,
+    is_present: bool,
+    payload_max: u64,
+    assigned_id: Option<&str>,
+    settings: &MqttSettings,
+) -> Vec<u8> {
+    let packet_max = payload_max.saturating_sub(HEADER_BYTES.min(payload_max / 2)).min(encode::PACKET_BYTES_MAX as u64);
+    let properties = [
+        Some((RECEIVE_MAXIMUM, Value::Number(WAITING_MAX.into()))),
+        Some((TOPIC_ALIAS_MAXIMUM, Value::Number(TOPIC_ALIAS_MAX.into()))),
+        Some((MAXIMUM_PACKET_SIZE, Value::Number(packet_max.max(1) as u32))),
+        assigned_id.map(|id| (ASSIGNED_CLIENT_IDENTIFIER, Value::Bytes(id.as_bytes()))),
+        settings.reject_qos2_publish.then_some((MAXIMUM_QOS, Value::Number(1))),
+    ];
+    let properties = encode::properties(properties.into_iter().flatten());
+    encode::connack(version, is_present, reason::SUCCESS, &properties).unwrap_or_default()
 }
 
 fn check_connect(version: Version, connect: &Connect<'_>) -> Result<(), PacketError> {
@@ -198,6 +212,8 @@ fn check_connect(version: Version, connect: &Connect<'_>) -> Result<(), PacketEr
         (reason::BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported")
     } else if connect.client_id.is_empty() && !connect.clean_start && version == Version::V3 {
         (reason::CLIENT_IDENTIFIER_NOT_VALID, "a client without an ID needs a clean session")
+    } else if connect.client_id.is_empty() && version == Version::Legacy {
+        (reason::CLIENT_IDENTIFIER_NOT_VALID, "an MQTT 3.1 client needs an ID")
     } else if connect.client_id.len() > CLIENT_ID_BYTES_MAX {
         (reason::CLIENT_IDENTIFIER_NOT_VALID, "the client ID is longer than 1024 bytes")
     } else {

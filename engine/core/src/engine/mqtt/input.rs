@@ -2,7 +2,7 @@
 
 use crate::engine::{Engine, FeedResult};
 use crate::monitoring::Direction;
-use crate::mqtt::codec::encode::PING_RESPONSE;
+use crate::mqtt::codec::encode::{filter_ack, PING_RESPONSE, SUBACK};
 use crate::mqtt::codec::{next_packet, reason, Decoded, Packet, PacketError, Subscribe};
 use crate::mqtt::endpoint::Phase;
 use crate::mqtt::session::SubscriptionLimits;
@@ -62,14 +62,21 @@ impl Engine {
             Packet::Connect(version, connect) => return self.handle_mqtt_connect(slot, version, connect),
             Packet::Subscribe(subscribe) => return self.handle_mqtt_subscribe(slot, cid, &subscribe, now_ns),
             Packet::Disconnect(code, expiry_s) => return self.handle_disconnect(slot, cid, code, expiry_s),
-            Packet::Ack(kind, id, code) => self.with_session(cid, now_ns, |session, host| {
-                session.on_ack(host, kind, id, code);
-                Ok(())
-            }),
-            Packet::Unsubscribe(id, filters) => self.with_session(cid, now_ns, |session, _| {
-                session.unsubscribe(id, &filters);
-                Ok(())
-            }),
+            Packet::Ack(kind, id, code) => {
+                let mut outcome = Ok(());
+                self.with_session(cid, now_ns, |session, host| {
+                    outcome = session.on_ack(host, kind, id, code);
+                    Ok(())
+                });
+                return outcome;
+            }
+            Packet::Unsubscribe(id, filters) => {
+                self.check_filter_count(cid, filters.len())?;
+                self.with_session(cid, now_ns, |session, _| {
+                    session.unsubscribe(id, &filters);
+                    Ok(())
+                });
+            }
             Packet::Ping => self.conns.send_packet(slot, PING_RESPONSE),
         }
         Ok(())
@@ -85,6 +92,7 @@ impl Engine {
         if packet.filters.iter().any(|(filter, options)| options.no_local() && filter.starts_with(b"$share/")) {
             return Err(PacketError::protocol("a shared subscription cannot have the No Local option"));
         }
+        self.check_filter_count(cid, packet.filters.len())?;
         let limits = SubscriptionLimits {
             count: self.conns.get(slot).map_or(0, |conn| conn.admission.subs_max as usize),
             tokens: self.conns.settings().sub_tokens_max as usize,
@@ -94,6 +102,16 @@ impl Engine {
             session.subscribe(host, packet, limits);
             Ok(())
         });
+        Ok(())
+    }
+
+    /// Checks that the client accepts a SUBACK or UNSUBACK with this many reason codes.
+    fn check_filter_count(&self, cid: u64, count: usize) -> Result<(), PacketError> {
+        let format = self.mqtt.sessions.get(&cid).map(|entry| entry.format).unwrap_or_default();
+        if filter_ack(format.version, SUBACK, 1, &vec![0; count]).len() > format.packet_bytes_max {
+            let text = "the acknowledgement would exceed the client's maximum packet size";
+            return Err(PacketError { code: reason::PACKET_TOO_LARGE, text });
+        }
         Ok(())
     }
 

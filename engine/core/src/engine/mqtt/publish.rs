@@ -1,16 +1,19 @@
-//! Turns a PUBLISH into NATS messages.
+//! Turns a PUBLISH, or a NATS message that asks for a QoS, into a stored and a live message.
 
+use super::Entry;
 use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::mqtt::codec::properties::{CORRELATION_DATA, RESPONSE_TOPIC, TOPIC_ALIAS};
 use crate::mqtt::codec::{reason, PacketError, Publish, Version};
 use crate::mqtt::headers::{Block, PLAIN};
 use crate::mqtt::session::{push_number, Message, Parts};
-use crate::mqtt::topic::push_subject;
+use crate::mqtt::topic::{self, push_subject};
 use crate::mqtt::MqttSettings;
 use crate::protocol::client;
+use crate::protocol::errors::{self, CloseReason};
 use crate::settings::Settings;
-use crate::subjects::reserved::is_api;
+use crate::subjects::reserved::{is_api, MQTT_MESSAGES_PREFIX};
+use crate::subjects::subject;
 
 /// The frame buffer is shrunk to this capacity after a large message.
 const FRAME_RETAINED_BYTES: usize = 256 << 10;
@@ -31,7 +34,11 @@ pub(super) fn check_message(
         return Err(PacketError { code: reason::QOS_NOT_SUPPORTED, text: "QoS 2 is disabled" });
     }
     let invalid = |text| PacketError { code: reason::TOPIC_NAME_INVALID, text };
-    push_subject(publish.topic, subject).map_err(invalid)?;
+    push_subject(publish.topic, subject).map_err(|text| match text {
+        topic::EMPTY => PacketError::protocol(text),
+        topic::MISPLACED_WILDCARD => PacketError::malformed(text),
+        _ => invalid(text),
+    })?;
     let mut reply = Vec::new();
     if let Some(topic) =
         Some(publish.properties).filter(|list| !list.is_empty()).and_then(|list| list.bytes(RESPONSE_TOPIC))
@@ -164,11 +171,48 @@ impl Engine {
         if message.as_ref().is_ok_and(|message| message.bytes() as u64 > payload_max) {
             return Err(too_large());
         }
+        let is_over_quota = |entry: &Entry| entry.session.exceeds_receive_maximum(publish.qos, publish.id);
+        if version == Some(Version::V5) && self.mqtt.sessions.get(&cid).is_some_and(|entry| is_over_quota(entry)) {
+            let text = "the client has more unacknowledged messages than the server's Receive Maximum";
+            return Err(PacketError { code: reason::RECEIVE_MAXIMUM_EXCEEDED, text });
+        }
         self.with_session(cid, now_ns, |session, _| {
             session.publish(publish.qos, publish.id, message);
             Ok(())
         });
         Ok(())
+    }
+
+    /// Publishes a NATS client's message as an MQTT client's with this QoS. The stream's PubAck goes to its reply subject.
+    #[cold]
+    pub(in crate::engine) fn publish_with_qos(
+        &mut self,
+        slot: u32,
+        message: &client::Publish<'_>,
+        qos: u8,
+        now_ns: u64,
+    ) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let (account, payload_max, is_verbose) =
+            (conn.admission.account, conn.admission.payload_max, conn.admission.options.verbose);
+        let subject = self.accounts.map_subject(&mut self.rng, account, message.subject.to_vec()).unwrap_or_default();
+        if !self.conns.check_publish(slot, &subject, now_ns) {
+            return;
+        }
+        let (headers, payload) = message.body.split_at(message.header_bytes.unwrap_or(0));
+        let [stored, live] = Block::copies_of(headers, qos, &subject, self.mqtt.epoch_ms + now_ns / 1_000_000);
+        if (stored.len().max(live.len()) + payload.len()) as u64 > payload_max {
+            let (reason, error) = (CloseReason::MaximumMessagePayloadExceeded, errors::MAXIMUM_PAYLOAD_VIOLATION);
+            return self.close_now(slot, reason, Some(error), too_large().text);
+        }
+        if is_verbose {
+            self.conns.send(slot, b"+OK\r\n");
+        }
+        if subject::has_no_empty_token(&subject) {
+            let copy = Parts { subject: &[MQTT_MESSAGES_PREFIX, &subject].concat(), headers: &stored, payload };
+            self.publish_parts(slot, copy, message.reply, now_ns);
+            self.publish_parts(slot, Parts { subject: &subject, headers: &live, payload }, b"", now_ns);
+        }
     }
 
     pub(super) fn will_message(&self, will: &Publish<'_>, subject: &[u8], reply: &[u8], now_ns: u64) -> Message {

@@ -203,7 +203,8 @@ impl Engine {
         spec: &ServiceImportSpec,
         line: &[u8],
     ) -> Option<Box<LatencySample>> {
-        let latency = spec.latency.as_ref()?;
+        // A latency report must not cause another one.
+        let latency = spec.latency.as_ref().filter(|_| message.from_kind != ConnKind::Internal)?;
         let block = message.body.get(..message.header_bytes.unwrap_or(0)).unwrap_or(&[]);
         let header = sample_request(latency.sampling, self.rng.below(100), block)?;
         Some(Box::new(LatencySample {

@@ -1,7 +1,12 @@
 //! Decodes the packets that clients send.
 
+use crate::mqtt::codec::encode::DUPLICATE;
+use crate::mqtt::codec::fields::check_shortest;
 use crate::mqtt::codec::properties::*;
 use crate::mqtt::codec::{reason, PacketError, Reader, SubscriptionOptions, Version};
+use crate::mqtt::topic::check_filter;
+
+const INVALID_FIRST_BYTE: PacketError = PacketError::malformed("the packet type or its flags are invalid");
 
 const CONNECT_PROPERTIES: &[u8] = &[
     SESSION_EXPIRY,
@@ -108,41 +113,64 @@ pub enum Decoded<'a> {
 pub fn next_packet(input: &[u8], version: Option<Version>, bytes_max: usize) -> Decoded<'_> {
     let mut reader = Reader(input);
     let Ok(first) = reader.u8() else { return Decoded::Incomplete(1) };
-    if version.is_none() != (first == 0x10) {
-        return Decoded::Error(PacketError::protocol(match (version, first) {
-            (Some(_), _) => "the client sent a second CONNECT",
-            (None, b'G') => "MQTT over WebSocket needs the WebSocket port, not the MQTT port",
-            (None, 0x16) => "the client started TLS on a listener without TLS",
-            (None, _) => "the first packet is not CONNECT",
-        }));
-    }
+    let first = match check_first_byte(first, version) {
+        Ok(first) => first,
+        Err(error) => return Decoded::Error(error),
+    };
     let length = match reader.partial_varint() {
         None => return Decoded::Incomplete(input.len() + 1),
         Some(Err(error)) => return Decoded::Error(error),
         Some(Ok(length)) => length as usize,
     };
-    let total = input.len() - reader.0.len() + length;
+    let header_bytes = input.len() - reader.0.len();
+    if let (Some(Version::V5), Err(error)) = (version, check_shortest(input.get(1..header_bytes).unwrap_or(&[]))) {
+        return Decoded::Error(error);
+    }
+    let total = header_bytes + length;
     if total > bytes_max {
         return Decoded::Error(PacketError { code: reason::PACKET_TOO_LARGE, text: "the packet is too large" });
     }
     let Ok(body) = reader.take(length) else { return Decoded::Incomplete(total) };
     let packet = match version {
-        None => decode_protocol(Reader(body)),
+        None => decode_protocol(first, Reader(body)),
         Some(version) => Body { reader: Reader(body), version }.decode(first),
     };
     packet.map_or_else(Decoded::Error, |packet| Decoded::Packet(packet, total))
 }
 
-fn decode_protocol(mut reader: Reader<'_>) -> Result<Packet<'_>, PacketError> {
+/// Returns the first byte of a packet that a client may send now, without the flags that MQTT 3.1 leaves unused.
+#[inline]
+fn check_first_byte(first: u8, version: Option<Version>) -> Result<u8, PacketError> {
+    Err(PacketError::protocol(match (version, first) {
+        (Some(_), 0x30..=0x3F | 0x40 | 0x50 | 0x62 | 0x70 | 0x82 | 0xA2 | 0xC0 | 0xE0) => return Ok(first),
+        (Some(Version::Legacy), 0x6A | 0x8A | 0xAA) => return Ok(first & !DUPLICATE),
+        (Some(_), 0x10) => "the client sent a second CONNECT",
+        (Some(_), 0x20 | 0x90 | 0xB0 | 0xD0 | 0xF0) => "the packet type is not expected",
+        (Some(_), _) => return Err(INVALID_FIRST_BYTE),
+        (None, b'G') => "MQTT over WebSocket needs the WebSocket port, not the MQTT port",
+        (None, 0x16) => "the client started TLS on a listener without TLS",
+        (None, 0x10..=0x1F) => return Ok(first),
+        (None, _) => "the first packet is not CONNECT",
+    }))
+}
+
+fn decode_protocol(first: u8, mut reader: Reader<'_>) -> Result<Packet<'_>, PacketError> {
     let unsupported =
-        PacketError { code: reason::UNSUPPORTED_PROTOCOL_VERSION, text: "only MQTT 3.1.1 and 5 are supported" };
+        PacketError { code: reason::UNSUPPORTED_PROTOCOL_VERSION, text: "only MQTT 3.1, 3.1.1 and 5 are supported" };
     let version = match (reader.binary()?, reader.u8()?) {
+        (b"MQIsdp", 3) => Version::Legacy,
+        _ if first != 0x10 => return Err(INVALID_FIRST_BYTE),
         (b"MQTT", 4) => Version::V3,
         (b"MQTT", 5) => Version::V5,
         (b"MQTT" | b"MQIsdp", _) => return Ok(Packet::Connect(Version::V3, Err(unsupported))),
         _ => return Err(PacketError::protocol("the protocol name is not MQTT")),
     };
     Ok(Packet::Connect(version, Body { reader, version }.connect()))
+}
+
+fn read_filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<&'a [u8], PacketError> {
+    let filter = reader.text()?;
+    check_filter(filter, version == Version::V5).map(|()| filter).map_err(PacketError::malformed)
 }
 
 /// The part of a packet after its fixed header.
@@ -164,11 +192,10 @@ impl<'a> Body<'a> {
             0xA2 => self.unsubscribe()?,
             0xC0 => Packet::Ping,
             0xE0 => {
-                let (code, properties) = self.optional_reason(&[SESSION_EXPIRY, REASON_STRING])?;
+                let (code, properties) = self.optional_reason(&[SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE])?;
                 Packet::Disconnect(code, properties.number(SESSION_EXPIRY))
             }
-            0x20 | 0x90 | 0xB0 | 0xD0 | 0xF0 => return Err(PacketError::protocol("the packet type is not expected")),
-            _ => return Err(PacketError::malformed("the packet type or its flags are invalid")),
+            _ => return Err(INVALID_FIRST_BYTE),
         };
         self.reader.end().map(|()| packet)
     }
@@ -176,7 +203,7 @@ impl<'a> Body<'a> {
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>, PacketError> {
         match self.version {
-            Version::V3 => Ok(Properties::default()),
+            Version::Legacy | Version::V3 => Ok(Properties::default()),
             Version::V5 => Properties::read(&mut self.reader, allowed),
         }
     }
@@ -192,13 +219,16 @@ impl<'a> Body<'a> {
         let flags = self.reader.u8()?;
         let is_set = |bit: u8| flags & 1 << bit != 0;
         let (has_will, will_qos, will_retain) = (is_set(2), flags >> 3 & 3, is_set(5));
-        let has_lone_password = is_set(6) && !is_set(7) && self.version == Version::V3;
-        if is_set(0) || will_qos == 3 || (!has_will && (will_qos != 0 || will_retain)) || has_lone_password {
+        let has_lone_password = is_set(6) && !is_set(7) && self.version != Version::V5;
+        let is_reserved_set = is_set(0) && self.version != Version::Legacy;
+        if is_reserved_set || will_qos == 3 || (!has_will && (will_qos != 0 || will_retain)) || has_lone_password {
             return Err(PacketError::malformed("the CONNECT flags are invalid"));
         }
         let (keep_alive_s, properties) = (self.reader.u16()?, self.properties(CONNECT_PROPERTIES)?);
-        let invalid_id = |error| PacketError { code: reason::CLIENT_IDENTIFIER_NOT_VALID, ..error };
-        let client_id = self.reader.text().map_err(invalid_id)?;
+        if properties.bytes(AUTHENTICATION_DATA).is_some() && properties.bytes(AUTHENTICATION_METHOD).is_none() {
+            return Err(PacketError::protocol("CONNECT has authentication data but no method"));
+        }
+        let client_id = self.reader.text()?;
         let mut will = None;
         if has_will {
             let (properties, topic) = (self.properties(WILL_PROPERTIES)?, self.reader.text()?);
@@ -211,8 +241,10 @@ impl<'a> Body<'a> {
                 payload: self.reader.binary()?,
             });
         }
-        let user = if is_set(7) { self.reader.text()? } else { &[] };
-        let password = if is_set(6) { self.reader.binary()? } else { &[] };
+        // MQTT 3.1 lets the packet end before a field whose flag is set.
+        let has_field = |bit, rest: Reader<'_>| is_set(bit) && !(self.version == Version::Legacy && rest.0.is_empty());
+        let user = if has_field(7, self.reader) { self.reader.text()? } else { &[] };
+        let password = if has_field(6, self.reader) { self.reader.binary()? } else { &[] };
         self.reader.end()?;
         Ok(Connect { clean_start: is_set(1), keep_alive_s, properties, client_id, will, user, password })
     }
@@ -230,14 +262,21 @@ impl<'a> Body<'a> {
     }
 
     fn ack(&mut self, kind: AckKind) -> Result<Packet<'a>, PacketError> {
-        Ok(Packet::Ack(kind, self.reader.packet_id()?, self.optional_reason(&[REASON_STRING])?.0))
+        let (id, (code, _)) = (self.reader.packet_id()?, self.optional_reason(&[REASON_STRING])?);
+        let valid =
+            if matches!(kind, AckKind::Ack | AckKind::Received) { reason::OF_RECEIPT } else { reason::OF_RELEASE };
+        match valid.contains(&code) {
+            true => Ok(Packet::Ack(kind, id, code)),
+            false => Err(PacketError::protocol("the reason code is not one of this packet type")),
+        }
     }
 
     fn subscribe(&mut self) -> Result<Subscribe<'a>, PacketError> {
         let id = self.reader.packet_id()?;
         let identifier = self.properties(&[SUBSCRIPTION_IDENTIFIER])?.number(SUBSCRIPTION_IDENTIFIER).unwrap_or(0);
-        let options_max = if self.version == Version::V5 { 0x2F } else { 0x02 };
-        let filters = self.list(|reader| match (reader.text()?, SubscriptionOptions(reader.u8()?)) {
+        let version = self.version;
+        let options_max = if version == Version::V5 { 0x2F } else { 0x02 };
+        let filters = self.list(|reader| match (read_filter(reader, version)?, SubscriptionOptions(reader.u8()?)) {
             (filter, options) if options.0 <= options_max && options.qos() < 3 => Ok((filter, options)),
             _ => Err(PacketError::malformed("the subscription options are invalid")),
         })?;
@@ -247,7 +286,8 @@ impl<'a> Body<'a> {
     fn unsubscribe(&mut self) -> Result<Packet<'a>, PacketError> {
         let id = self.reader.packet_id()?;
         self.properties(&[])?;
-        Ok(Packet::Unsubscribe(id, self.list(Reader::text)?))
+        let version = self.version;
+        Ok(Packet::Unsubscribe(id, self.list(|reader| read_filter(reader, version))?))
     }
 
     /// Reads the rest of the packet as a list of filters.

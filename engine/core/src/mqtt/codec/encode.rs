@@ -31,9 +31,9 @@ pub(crate) fn publish_flags(qos: u8, retain: bool) -> u8 {
 
 /// Returns CONNACK, unless the version cannot express the code.
 pub(crate) fn connack(version: Version, is_present: bool, code: u8, properties: &[u8]) -> Option<Vec<u8>> {
-    let mut body = vec![u8::from(is_present)];
+    let mut body = vec![u8::from(is_present && version != Version::Legacy)];
     match version {
-        Version::V3 => body.push(reason::to_return_code(code)?),
+        Version::Legacy | Version::V3 => body.push(reason::to_return_code(code)?),
         Version::V5 => {
             body.push(code);
             push_properties(&mut body, properties);
@@ -64,8 +64,8 @@ pub(crate) fn filter_ack(version: Version, first: u8, id: u16, codes: &[u8]) -> 
     let mut body = id.to_be_bytes().to_vec();
     match version {
         Version::V5 => body.extend(std::iter::once(&0).chain(codes)),
-        Version::V3 if first == SUBACK => body.extend(codes.iter().map(|&code| code.min(reason::UNSPECIFIED_ERROR))),
-        Version::V3 => {}
+        _ if first == SUBACK => body.extend(codes.iter().map(|&code| code.min(reason::UNSPECIFIED_ERROR))),
+        _ => {}
     }
     packet(first, &body)
 }
@@ -113,7 +113,7 @@ pub(crate) fn describe(packet: &[u8]) -> Vec<u8> {
         "AUTH",
     ];
     let mut reader = super::Reader(packet);
-    let (first, length) = (reader.u8().unwrap_or(0), reader.varint().unwrap_or(0));
+    let (first, length) = (reader.u8().unwrap_or(0), reader.partial_varint().and_then(Result::ok).unwrap_or(0));
     let mut text = NAMES.get(usize::from(first >> 4)).copied().unwrap_or_default().to_string();
     let (is_publish, qos) = (first >> 4 == 3, first >> 1 & 3);
     if is_publish {

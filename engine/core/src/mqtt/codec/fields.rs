@@ -53,9 +53,12 @@ impl<'a> Reader<'a> {
         Some(Err(PacketError::malformed("a variable byte integer has more than four bytes")))
     }
 
+    /// Reads a variable byte integer of MQTT 5, which must have its shortest form.
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<u32, PacketError> {
-        self.partial_varint().unwrap_or(Err(TRUNCATED))
+        let before = self.0;
+        let value = self.partial_varint().unwrap_or(Err(TRUNCATED))?;
+        check_shortest(before.get(..before.len() - self.0.len()).unwrap_or(&[])).map(|()| value)
     }
 
     #[inline]
@@ -77,6 +80,15 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn end(self) -> Result<(), PacketError> {
         self.0.is_empty().then_some(()).ok_or(PacketError::malformed("the packet is longer than its fields"))
+    }
+}
+
+/// Checks that the bytes of a variable byte integer do not end with a needless zero.
+#[inline]
+pub(super) fn check_shortest(digits: &[u8]) -> Result<(), PacketError> {
+    match digits {
+        [_, .., 0] => Err(PacketError::malformed("a variable byte integer is longer than its value needs")),
+        _ => Ok(()),
     }
 }
 

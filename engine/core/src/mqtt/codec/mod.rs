@@ -12,6 +12,8 @@ pub(crate) use fields::{is_text, push_binary, push_varint, Reader};
 /// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Version {
+    /// MQTT 3.1, which differs from 3.1.1 only in CONNECT, CONNACK and unused flags.
+    Legacy,
     /// MQTT 3.1.1.
     #[default]
     V3,

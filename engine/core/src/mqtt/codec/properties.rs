@@ -15,6 +15,7 @@ pub(crate) const AUTHENTICATION_DATA: u8 = 0x16;
 pub(crate) const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
 pub(crate) const WILL_DELAY: u8 = 0x18;
 pub(crate) const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
+pub(crate) const SERVER_REFERENCE: u8 = 0x1C;
 pub(crate) const REASON_STRING: u8 = 0x1F;
 pub(crate) const RECEIVE_MAXIMUM: u8 = 0x21;
 pub(crate) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
@@ -109,9 +110,8 @@ fn kind_of(id: u8) -> Option<Kind> {
         RECEIVE_MAXIMUM | TOPIC_ALIAS_MAXIMUM | TOPIC_ALIAS => Kind::Fixed(2),
         MESSAGE_EXPIRY | SESSION_EXPIRY | WILL_DELAY | MAXIMUM_PACKET_SIZE => Kind::Fixed(4),
         SUBSCRIPTION_IDENTIFIER => Kind::Varint,
-        CONTENT_TYPE | RESPONSE_TOPIC | ASSIGNED_CLIENT_IDENTIFIER | AUTHENTICATION_METHOD | REASON_STRING => {
-            Kind::Text
-        }
+        CONTENT_TYPE | RESPONSE_TOPIC | ASSIGNED_CLIENT_IDENTIFIER | AUTHENTICATION_METHOD => Kind::Text,
+        SERVER_REFERENCE | REASON_STRING => Kind::Text,
         CORRELATION_DATA | AUTHENTICATION_DATA => Kind::Binary,
         USER_PROPERTY => Kind::Pair,
         _ => return None,

@@ -20,11 +20,17 @@ pub(crate) const SESSION_TAKEN_OVER: u8 = 0x8E;
 pub(crate) const TOPIC_FILTER_INVALID: u8 = 0x8F;
 pub(crate) const TOPIC_NAME_INVALID: u8 = 0x90;
 pub(crate) const PACKET_IDENTIFIER_NOT_FOUND: u8 = 0x92;
+pub(crate) const RECEIVE_MAXIMUM_EXCEEDED: u8 = 0x93;
 pub(crate) const TOPIC_ALIAS_INVALID: u8 = 0x94;
 pub(crate) const PACKET_TOO_LARGE: u8 = 0x95;
 pub(crate) const QUOTA_EXCEEDED: u8 = 0x97;
 pub(crate) const ADMINISTRATIVE_ACTION: u8 = 0x98;
 pub(crate) const QOS_NOT_SUPPORTED: u8 = 0x9B;
+
+/// The codes that PUBACK and PUBREC may have.
+pub(crate) const OF_RECEIPT: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
+/// The codes that PUBREL and PUBCOMP may have.
+pub(crate) const OF_RELEASE: &[u8] = &[SUCCESS, PACKET_IDENTIFIER_NOT_FOUND];
 
 /// Returns the code that tells a client why the server closes its connection, if it can still be told. CONNACK and
 /// DISCONNECT allow different codes.

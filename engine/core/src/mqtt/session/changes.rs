@@ -58,7 +58,7 @@ impl Change {
             }
             // A shared consumer may deliver a message to a second member, which QoS 2 forbids.
             let qos_max = if group.is_some() || host.settings().downgrade_qos2_subscribe { 1 } else { 2 };
-            let receiver = Receiver { options: options.with_qos_max(qos_max), identifier: packet.identifier };
+            let receiver = Receiver::new(&filter, options.with_qos_max(qos_max), packet.identifier);
             let next_total = (total + weight(&filter, receiver)).saturating_sub(subscriptions.weight_of(text));
             if next_total > limits.count.min(SUBSCRIPTIONS_MAX) || subject.len() + text.len() > 2 * limits.subject_bytes
             {

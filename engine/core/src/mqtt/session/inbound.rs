@@ -128,6 +128,8 @@ pub(super) struct Inbound {
     batch: Option<Batch>,
     /// QoS 2 messages without a PUBREL, with the number in their `Nats-Msg-Id` until they are known to be stored.
     received: BTreeMap<u16, Option<u64>>,
+    /// How many of them may be from earlier connections. The client's quota starts anew with each connection.
+    restored: usize,
     last_number: u64,
     /// PUBCOMP packets, with the version of the record that has forgotten their identifier.
     completions: VecDeque<(u64, u16, u8)>,
@@ -140,6 +142,11 @@ impl Inbound {
 
     pub fn is_full(&self) -> bool {
         self.queue.len().max(self.completions.len()) >= WAITING_MAX.into() || self.queued_bytes >= WAITING_BYTES_MAX
+    }
+
+    /// Whether this message is one more than the client may send. With QoS 1 that cannot happen, because input pauses.
+    pub fn exceeds_receive_maximum(&self, qos: u8, id: u16) -> bool {
+        qos == 2 && self.received.len() >= self.restored + usize::from(WAITING_MAX) && !self.received.contains_key(&id)
     }
 
     /// Queues a message, or only an acknowledgement with the reason why it is refused.
@@ -197,7 +204,8 @@ impl Inbound {
         self.batch.iter_mut().for_each(|batch| batch.attempt.hurry(0));
     }
 
-    pub fn advance(&mut self, host: &mut impl Host, record: &mut Record) -> Result<(), Failure> {
+    /// While `is_reading`, no retained message is stored, because an earlier subscription must not find it.
+    pub fn advance(&mut self, host: &mut impl Host, record: &mut Record, is_reading: bool) -> Result<(), Failure> {
         while let Some(&(_, id, code)) = self.completions.front().filter(|(version, ..)| record.is_durable(*version)) {
             self.completions.pop_front();
             host.send_ack(AckKind::Complete, id, code);
@@ -211,9 +219,11 @@ impl Inbound {
             }
             self.batch = Some(batch);
             let is_recorded = |item: &Item| record.is_durable(item.version);
+            let is_retained = |item: &Item| item.message.as_ref().is_some_and(|message| !message.retained.is_empty());
             match batch.step {
                 _ if batch.unanswered > 0 => break,
                 Step::Record if !self.queue.iter().take(batch.length).all(is_recorded) => break,
+                Step::Record if is_reading && self.queue.iter().take(batch.length).any(is_retained) => break,
                 Step::Record => self.begin(host, batch.length, Step::Retain),
                 Step::Retain => self.begin(host, batch.length, Step::Store),
                 Step::Store => self.finish(host, batch.length, record)?,
@@ -262,7 +272,7 @@ impl Inbound {
             self.queued_bytes -= item.message.as_ref().map_or(0, Message::bytes);
             if let Some(error) = &item.error {
                 item.code = reason::QUOTA_EXCEEDED;
-                if item.qos > 0 && host.format().version == Version::V3 {
+                if item.qos > 0 && host.format().version != Version::V5 {
                     outcome = outcome.and(Err(Failure(format!("JetStream rejected a message: {error}"))));
                 } else {
                     host.count_store_failure();
@@ -310,6 +320,7 @@ impl Inbound {
             let (id, has_number) = (state.u16()?, state.u8()? != 0);
             self.received.insert(id, has_number.then(|| state.u64()).transpose()?);
         }
+        self.restored = self.received.len();
         Ok(())
     }
 }

@@ -7,9 +7,11 @@ mod changes;
 mod host;
 mod inbound;
 mod outbound;
+mod prepared;
 mod record;
 mod responses;
 mod retained;
+mod sharing;
 mod store;
 mod subscriptions;
 
@@ -18,18 +20,19 @@ pub(crate) use self::changes::SubscriptionLimits;
 pub(crate) use self::host::{Host, Parts};
 use self::inbound::Inbound;
 pub(crate) use self::inbound::{Message, WAITING_MAX};
-use self::outbound::{Outbound, Prepared};
+use self::outbound::Outbound;
+use self::prepared::{Prepared, Source};
 use self::record::{read_state, Record};
 use self::responses::{Request, Requests};
 use self::retained::RetainedReads;
 use self::store::PubAck;
 pub(crate) use self::store::{push_number, Failure, Token};
-use self::subscriptions::{Delivery, Subscriptions, Verdict};
+use self::subscriptions::{Subscriptions, Verdict};
 use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
 use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
 use crate::mqtt::headers::{parse_number, Block, Summary};
 use crate::mqtt::topic::Filter;
-use crate::mqtt::{Grant, SessionStart};
+use crate::mqtt::{Grant, MqttEvent, SessionStart};
 use crate::subjects::reserved::MQTT_MESSAGES_PREFIX;
 
 /// The in-flight record needs less than this for each message to the client.
@@ -68,18 +71,21 @@ impl Session {
         (self.id, self.record_bytes_max) = (start.id, payload_max);
         self.record = Record::new(start.record_subject.as_bytes(), &start.record_headers);
         let recorded_max = if self.record.is_enabled() { payload_max / RECORD_BYTES_PER_MESSAGE } else { usize::MAX };
-        self.outbound.set_window(recorded_max.min(receive_max.min(host.settings().max_ack_pending).into()));
+        self.outbound.set_window(recorded_max.min(receive_max.into()));
         for stored in &start.subscriptions {
             let filter = Filter::parse(stored.filter.as_bytes());
             let filter = filter.map_err(|error| Failure(format!("a stored subscription is invalid: {error}")))?;
-            let receiver = Receiver { options: SubscriptionOptions(stored.options), identifier: stored.identifier };
-            self.subscriptions.insert(host, stored.filter.as_bytes(), filter, receiver, &stored.grant);
+            let receiver = Receiver::new(&filter, SubscriptionOptions(stored.options), stored.identifier);
+            match stored.is_draining {
+                true => self.subscriptions.insert_draining(filter, receiver, &stored.grant),
+                false => self.subscriptions.insert(host, stored.filter.as_bytes(), filter, receiver, &stored.grant),
+            }
         }
         let unreadable =
             |error: PacketError| Failure(format!("cannot read the stored messages in flight: {}", error.text));
         let Some(mut state) = read_state(&start.record, start.id).map_err(unreadable)? else { return Ok(()) };
         self.inbound.read_state(&mut state).map_err(unreadable)?;
-        self.outbound.read_state(&mut state, &self.subscriptions).map_err(unreadable)
+        self.outbound.read_state(host, &mut state, &self.subscriptions, &mut self.retained).map_err(unreadable)
     }
 
     pub fn id(&self) -> u64 {
@@ -98,6 +104,10 @@ impl Session {
     /// Whether the connection is closed and nothing is left to write.
     pub fn has_ended(&self) -> bool {
         self.is_closed && self.inbound.is_empty() && self.record.is_written()
+    }
+
+    pub fn exceeds_receive_maximum(&self, qos: u8, id: u16) -> bool {
+        self.inbound.exceeds_receive_maximum(qos, id)
     }
 
     /// Queues a PUBLISH, or its refusal with a reason code.
@@ -123,11 +133,12 @@ impl Session {
         Some(reply)
     }
 
-    pub fn on_ack(&mut self, host: &mut impl Host, kind: AckKind, id: u16, code: u8) {
-        match kind {
-            AckKind::Release => self.inbound.release(id, &mut self.record),
-            _ => self.outbound.on_ack(host, (kind, id, code), &mut self.record, &self.subscriptions),
+    pub fn on_ack(&mut self, host: &mut impl Host, kind: AckKind, id: u16, code: u8) -> Result<(), PacketError> {
+        if kind == AckKind::Release {
+            self.inbound.release(id, &mut self.record);
+            return Ok(());
         }
+        self.outbound.on_ack(host, (kind, id, code), &mut self.record, &self.subscriptions)
     }
 
     pub fn subscribe(&mut self, host: &mut impl Host, packet: &Subscribe<'_>, limits: SubscriptionLimits) {
@@ -142,9 +153,20 @@ impl Session {
     pub fn apply_change(&mut self, host: &mut impl Host, grants: &[Option<Grant>]) {
         if let Some((change, _)) = self.change.take() {
             change.apply(host, grants, &mut self.subscriptions, &mut self.retained);
+            self.drain(host);
             if !self.retained.is_empty() {
                 host.hold_live(true);
             }
+        }
+    }
+
+    /// Tells the control plane which of the ended subscriptions no longer need their consumers.
+    fn drain(&mut self, host: &mut impl Host) {
+        let mut numbers = self.subscriptions.draining();
+        numbers.retain(|&number| self.outbound.drain(host, number, &self.subscriptions));
+        numbers.iter().for_each(|&number| self.subscriptions.forget_drained(host, number));
+        if !numbers.is_empty() {
+            host.emit(MqttEvent::SubscriptionsDrained { numbers });
         }
     }
 
@@ -173,10 +195,10 @@ impl Session {
             Token::Ack(id, seq) => self.outbound.on_acked(host, id, Some(seq), &mut self.record),
             Token::Page(page) => {
                 // A message without a payload is a delete marker.
-                if let Some((number, subject)) =
+                if let Some((retained, subject)) =
                     self.retained.on_response(page, headers)?.filter(|_| !payload.is_empty())
                 {
-                    self.queue(host, number, None, Parts { subject, headers, payload });
+                    self.queue(host, Source::Retained(retained), Parts { subject, headers, payload });
                 }
             }
         }
@@ -192,19 +214,24 @@ impl Session {
             return;
         };
         if self.outbound.admits(host, (delivery, is_repeated), &self.subscriptions)
-            && !self.queue(host, number, Some(delivery), Parts { subject, headers, payload })
+            && !self.queue(host, Source::Consumer(delivery), Parts { subject, headers, payload })
         {
             self.subscriptions.respond(host, delivery, Verdict::Ack, None);
         }
     }
 
-    /// Queues a delivery or, without one, a retained message. Returns false if it is not for this client.
-    fn queue(&mut self, host: &mut impl Host, number: u32, delivery: Option<Delivery>, message: Parts<'_>) -> bool {
-        let subscription = self.subscriptions.get(number).filter(|found| found.accepts(host, message.subject));
-        let Some(Receiver { options, identifier }) = subscription.map(|found| found.receiver) else { return false };
+    /// Queues a delivery or a retained message. Returns false if it is not for this client.
+    fn queue(&mut self, host: &mut impl Host, source: Source, message: Parts<'_>) -> bool {
+        let subscription = self.subscriptions.get(source.number()).filter(|found| found.accepts(host, message.subject));
+        let Some(subscription) = subscription else { return false };
+        let (Receiver { options, identifier, .. }, delivery) = (subscription.receiver, source.delivery());
         let summary = Summary::parse(message.headers);
-        let is_own = options.no_local() && summary.session == Some(self.id);
-        if delivery.is_some_and(|delivery| is_own && !self.outbound.is_in_flight(delivery)) {
+        let is_own = delivery.is_some() && options.no_local() && summary.session == Some(self.id);
+        let is_resent = match source {
+            Source::Retained(retained) => retained.resent_id.is_some(),
+            _ => delivery.is_some_and(|delivery| self.outbound.is_in_flight(delivery)),
+        };
+        if (is_own || subscription.is_draining()) && !is_resent {
             return false;
         }
         let response_topic = summary.response_topic();
@@ -214,7 +241,7 @@ impl Session {
             summary: &summary,
             payload_bytes: message.payload.len(),
             response_topic: response_topic.as_deref(),
-            qos: summary.qos.max(delivery.is_some().into()).min(options.qos()),
+            qos: summary.qos.max(delivery.is_some().into()).min(options.qos()).max(is_resent.into()),
             retain: delivery.is_none() || (summary.retain && options.retain_as_published()),
             identifier,
             wall_ms: Some(host.wall_ms()),
@@ -222,7 +249,8 @@ impl Session {
         let Some((packet, id_at)) = encode(host, &outgoing, message.payload) else { return false };
         response_topic.iter().for_each(|topic| host.grant_response(topic));
         let (qos, payload_bytes, expires_ms) = (outgoing.qos, outgoing.payload_bytes, summary.expires_ms());
-        self.outbound.push(host, Prepared { delivery, qos, packet, id_at, payload_bytes, expires_ms });
+        let is_shared = self.subscriptions.is_shared(source.number());
+        self.outbound.push(host, Prepared { source, qos, packet, id_at, payload_bytes, expires_ms }, is_shared);
         true
     }
 
@@ -251,7 +279,9 @@ impl Session {
     }
 
     pub fn advance(&mut self, host: &mut impl Host) -> Result<(), Failure> {
-        self.inbound.advance(host, &mut self.record)?;
+        // A read that waits for the client's acks does not count, because those may be queued behind its publishes.
+        let is_reading = !self.is_closed && !self.retained.is_empty() && !self.outbound.has_retained();
+        self.inbound.advance(host, &mut self.record, is_reading)?;
         if !self.is_closed {
             self.advance_delivery(host)?;
         }
@@ -262,12 +292,13 @@ impl Session {
     }
 
     fn advance_delivery(&mut self, host: &mut impl Host) -> Result<(), Failure> {
+        self.outbound.advance(host, &mut self.record, &mut self.subscriptions, !self.retained.is_empty());
+        self.drain(host);
         // A subscription finds the retained messages that its own client sent before it.
         if let Some((change, is_reported @ false)) = self.change.as_mut().filter(|_| self.inbound.is_empty()) {
             *is_reported = true;
             host.emit(change.event());
         }
-        self.outbound.advance(host, &mut self.record, &self.subscriptions);
         self.retained.advance(host, !self.outbound.has_retained())?;
         let has_sent_retained = self.retained.is_empty() && !self.outbound.has_retained();
         if has_sent_retained {
@@ -280,6 +311,7 @@ impl Session {
     /// Notes that the connection has closed.
     pub fn close(&mut self, host: &mut impl Host) {
         if !std::mem::replace(&mut self.is_closed, true) {
+            self.drain(host);
             self.outbound.close(host, &mut self.record, &self.subscriptions);
         }
     }

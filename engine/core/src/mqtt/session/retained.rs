@@ -10,7 +10,17 @@ use crate::subjects::reserved::MQTT_RETAINED_PREFIX;
 const PAGE_MESSAGES: usize = 1024;
 const PAGE_BYTES: usize = 512 << 10;
 
-/// The read for one subject of a subscription.
+/// A retained message for one subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Retained {
+    /// The subscription's number.
+    pub number: u32,
+    pub seq: u64,
+    /// The packet identifier with which an earlier connection sent the message.
+    pub resent_id: Option<u16>,
+}
+
+/// The read for one subject of a subscription, or for one message that is sent again.
 #[derive(Debug)]
 struct Read {
     number: u32,
@@ -19,6 +29,7 @@ struct Read {
     seq: u64,
     /// How many of the messages that matched at the start are left. Later ones also arrive live.
     left: Option<u64>,
+    resent: Option<Retained>,
 }
 
 /// The current page request.
@@ -42,7 +53,13 @@ impl RetainedReads {
     }
 
     pub fn push(&mut self, number: u32, subject: &[u8]) {
-        self.reads.push_back(Read { number, subject: subject.into(), seq: 0, left: None });
+        self.reads.push_back(Read { number, subject: subject.into(), seq: 0, left: None, resent: None });
+    }
+
+    /// Reads a message that was in flight. It is not found if the topic has a newer one by now.
+    pub fn push_resent(&mut self, message: Retained) {
+        let (subject, seq) = (b">"[..].into(), message.seq.saturating_sub(1));
+        self.reads.push_back(Read { number: message.number, subject, seq, left: Some(0), resent: Some(message) });
     }
 
     /// Repeats the current page request, or starts the next one if `has_room`.
@@ -51,8 +68,9 @@ impl RetainedReads {
         let page = self.page.get_or_insert_with(|| Page { attempt: Attempt::new(host), last_seq: 0 });
         if page.attempt.is_due(host, "reading retained messages")? {
             let filter = String::from_utf8_lossy(&[MQTT_RETAINED_PREFIX, &read.subject].concat()).into_owned();
+            let batch = if read.resent.is_some() { 1 } else { PAGE_MESSAGES };
             let request = serde_json::json!({
-                "seq": read.seq.saturating_add(1), "next_by_subj": filter, "batch": PAGE_MESSAGES, "max_bytes": PAGE_BYTES,
+                "seq": read.seq.saturating_add(1), "next_by_subj": filter, "batch": batch, "max_bytes": PAGE_BYTES,
             });
             let (subject, payload) =
                 (format!("{}DIRECT.GET.{RETAINED_STREAM}", host.store().api_prefix), request.to_string());
@@ -64,9 +82,13 @@ impl RetainedReads {
         Ok(())
     }
 
-    /// Handles one response. Returns the subscription and subject if it is the next message. A response that follows a
+    /// Handles one response. Returns the message and its subject if it is the next one. A response that follows a
     /// lost one is ignored, so that the page is requested again.
-    pub fn on_response<'a>(&mut self, page_number: u64, headers: &'a [u8]) -> Result<Option<(u32, &'a [u8])>, Failure> {
+    pub fn on_response<'a>(
+        &mut self,
+        page_number: u64,
+        headers: &'a [u8],
+    ) -> Result<Option<(Retained, &'a [u8])>, Failure> {
         let current = self.reads.front_mut().zip(self.page.as_mut()).filter(|_| page_number == self.page_number);
         let Some((read, page)) = current else { return Ok(None) };
         let find = |header: &[u8]| fields(headers).filter(|(name, _)| *name == header).last().map(|(_, value)| value);
@@ -79,7 +101,10 @@ impl RetainedReads {
                 let Some((seq, subject)) = number(b"Nats-Sequence").zip(find(b"Nats-Subject")) else { return Ok(None) };
                 (page.last_seq, read.seq) = (seq, seq);
                 read.left = Some(read.left.map_or(pending, |left| left.saturating_sub(1)));
-                return Ok(subject.strip_prefix(MQTT_RETAINED_PREFIX).map(|subject| (read.number, subject)));
+                let message = read.resent.unwrap_or(Retained { number: read.number, seq, resent_id: None });
+                return Ok(Some(message)
+                    .filter(|_| message.seq == seq)
+                    .zip(subject.strip_prefix(MQTT_RETAINED_PREFIX)));
             }
             [b'2', b'0', b'4', ..] if is_next && pending > 0 && read.left != Some(0) => self.page = None,
             [b'2', b'0', b'4', ..] | [b'4', b'0', b'4', ..] if is_next => {

@@ -2,6 +2,8 @@
 //!
 //! Each is a NATS subscription for live messages. With QoS 1 or 2 it also has a push consumer, which delivers only
 //! while the session subscribes to its deliver subject. That is the session's flow control.
+//!
+//! A subscription that the client ends is draining: it keeps its consumer until no message of it is in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +42,7 @@ impl Delivery {
 pub(super) enum Verdict {
     Ack,
     Nak,
+    InProgress,
     Requeue,
 }
 
@@ -62,12 +65,28 @@ pub(super) struct Subscription {
     flow: Flow,
     /// A subscription that the current user may not have stays in the session, but receives nothing.
     is_permitted: bool,
+    is_draining: bool,
 }
 
 impl Subscription {
+    fn new(filter: Filter, receiver: Receiver, grant: &Grant) -> Self {
+        let consumer = grant.consumer.as_bytes().into();
+        Self { filter, receiver, consumer, flow: Flow::Stopped, is_permitted: true, is_draining: false }
+    }
+
     /// Whether the client may receive a message on this subject through the subscription.
     pub fn accepts(&self, host: &impl Host, subject: &[u8]) -> bool {
-        self.is_permitted && self.filter.matches(subject) && host.may_subscribe(subject, self.filter.group())
+        // A draining subscription has lost its filter, and delivers only what the client was already sent.
+        let matches = self.is_draining || self.filter.matches(subject);
+        self.is_permitted && matches && host.may_subscribe(subject, self.filter.group())
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    fn is_shared(&self) -> bool {
+        self.filter.group().is_some()
     }
 
     fn respond(&self, host: &mut impl Host, delivery: Delivery, verdict: Verdict, token: Option<Token>) -> bool {
@@ -82,6 +101,7 @@ impl Subscription {
         let payload = match verdict {
             Verdict::Ack => &[],
             Verdict::Nak => &b"-NAK"[..],
+            Verdict::InProgress => &b"+WPI"[..],
             Verdict::Requeue => REQUEUE,
         };
         host.request(Parts { subject: &subject, headers: &[], payload }, token)
@@ -100,6 +120,9 @@ impl Subscription {
 
     /// Matches the live subscriptions to the user's permissions.
     fn apply_permissions(&mut self, host: &mut impl Host, number: u32) {
+        if self.is_draining {
+            return;
+        }
         let (filter, group) = (&self.filter, self.filter.group());
         self.is_permitted = host.may_subscribe(filter.subject(), group);
         for (subject, sid) in filter.subjects().zip([Sid::Live(number), Sid::Parent(number)]) {
@@ -126,6 +149,9 @@ pub(super) struct Subscriptions {
     numbers: BTreeMap<Box<[u8]>, u32>,
     /// Subscriptions whose consumer may not be delivering.
     unsettled: BTreeSet<u32>,
+    draining: BTreeSet<u32>,
+    /// The session takes no new messages of shared subscriptions.
+    is_sharing_paused: bool,
     weight: usize,
 }
 
@@ -148,9 +174,25 @@ impl Subscriptions {
         self.get(number).is_some_and(|subscription| !subscription.consumer.is_empty())
     }
 
+    pub fn is_shared(&self, number: u32) -> bool {
+        self.get(number).is_some_and(Subscription::is_shared)
+    }
+
+    pub fn draining(&self) -> Vec<u32> {
+        self.draining.iter().copied().collect()
+    }
+
+    /// Whether a consumer has yet to confirm that it delivers its pending messages again.
+    pub fn is_requeuing(&self) -> bool {
+        self.unsettled
+            .iter()
+            .filter_map(|&number| self.get(number))
+            .any(|found| matches!(found.flow, Flow::Requeuing(_)))
+    }
+
     /// Returns an ordinary subscription that receives this subject.
     pub fn find_receiver(&self, host: &impl Host, subject: &[u8]) -> Option<Receiver> {
-        let accepts = |found: &&Subscription| found.filter.group().is_none() && found.accepts(host, subject);
+        let accepts = |found: &&Subscription| !found.is_shared() && !found.is_draining && found.accepts(host, subject);
         self.by_number.values().find(accepts).map(|found| found.receiver)
     }
 
@@ -164,8 +206,7 @@ impl Subscriptions {
             None => {
                 self.remove(host, text);
                 self.weight += weight(&filter, receiver);
-                let consumer = grant.consumer.as_bytes().into();
-                let mut added = Subscription { filter, receiver, consumer, flow: Flow::Stopped, is_permitted: true };
+                let mut added = Subscription::new(filter, receiver, grant);
                 added.apply_permissions(host, number);
                 self.by_number.insert(number, added);
                 self.numbers.insert(text.into(), number);
@@ -175,16 +216,45 @@ impl Subscriptions {
         host.set_receiver(number, Some(receiver));
     }
 
-    /// Returns false if the session has no such filter.
+    /// Adds a subscription that was draining on an earlier connection.
+    pub fn insert_draining(&mut self, filter: Filter, receiver: Receiver, grant: &Grant) {
+        self.by_number
+            .insert(grant.number, Subscription { is_draining: true, ..Subscription::new(filter, receiver, grant) });
+        self.draining.insert(grant.number);
+        self.unsettled.insert(grant.number);
+    }
+
+    /// Ends a subscription, which drains if it has a consumer. Returns false if the session has no such filter.
     pub fn remove(&mut self, host: &mut impl Host, text: &[u8]) -> bool {
         let Some(number) = self.numbers.remove(text) else { return false };
-        let removed = self.by_number.remove(&number);
-        self.weight -= removed.map_or(0, |removed| weight(&removed.filter, removed.receiver));
-        [Sid::Live(number), Sid::Parent(number), Sid::Consumer(number)]
-            .into_iter()
-            .for_each(|sid| host.unsubscribe(sid));
+        let Some(mut removed) = self.by_number.remove(&number) else { return false };
+        self.weight -= weight(&removed.filter, removed.receiver);
+        [Sid::Live(number), Sid::Parent(number)].into_iter().for_each(|sid| host.unsubscribe(sid));
         host.set_receiver(number, None);
+        if removed.is_shared() {
+            removed.stop(host, number);
+        }
+        if !removed.consumer.is_empty() {
+            self.by_number.insert(number, Subscription { is_draining: true, ..removed });
+            self.draining.insert(number);
+        }
         true
+    }
+
+    pub fn forget_drained(&mut self, host: &mut impl Host, number: u32) {
+        host.unsubscribe(Sid::Consumer(number));
+        self.draining.remove(&number);
+        self.by_number.remove(&number);
+    }
+
+    /// Leaves the new messages of shared subscriptions to the other members, or takes them again.
+    pub fn pause_sharing(&mut self, host: &mut impl Host, is_paused: bool) {
+        if !std::mem::replace(&mut self.is_sharing_paused, is_paused) && is_paused {
+            for (&number, subscription) in self.by_number.iter_mut().filter(|(_, found)| found.is_shared()) {
+                subscription.stop(host, number);
+                self.unsettled.insert(number);
+            }
+        }
     }
 
     pub fn apply_permissions(&mut self, host: &mut impl Host) {
@@ -204,9 +274,8 @@ impl Subscriptions {
             let Some(subscription) = self.by_number.get_mut(&number).filter(has_consumer) else { continue };
             match subscription.flow {
                 // The pending messages of a shared consumer belong to other sessions.
-                Flow::Stopped if has_room && subscription.filter.group().is_some() => {
-                    subscription.open(host, number, None)
-                }
+                Flow::Stopped if subscription.is_shared() && (self.is_sharing_paused || subscription.is_draining) => {}
+                Flow::Stopped if has_room && subscription.is_shared() => subscription.open(host, number, None),
                 Flow::Stopped if has_room => subscription.flow = Flow::Requeuing(Attempt::new(host)),
                 _ => {}
             }
@@ -265,6 +334,7 @@ impl Subscriptions {
         }
         let (seq, consumer_seq) = (parse_number(seq)?, parse_number(consumer_seq)?);
         let delivery = Delivery { number, seq, consumer_seq, time_ns: parse_number(time_ns).unwrap_or(0) };
+        let is_member = subscription.is_shared() && subscription.is_permitted && !subscription.is_draining;
         match &mut subscription.flow {
             Flow::Open(_) if !has_room => subscription.stop(host, number),
             Flow::Open(None) => return Some((delivery, count != b"1")),
@@ -273,6 +343,8 @@ impl Subscriptions {
                 return Some((delivery, count != b"1"));
             }
             Flow::Open(_) => subscription.flow = Flow::Requeuing(Attempt::new(host)),
+            // A pause does not stop the deliveries that are already on their way.
+            Flow::Stopped if has_room && is_member => return Some((delivery, count != b"1")),
             Flow::Stopped | Flow::Requeuing(_) => {}
         }
         self.unsettled.insert(number);
@@ -288,7 +360,7 @@ impl Subscriptions {
 
     /// Has another member of a shared subscription receive a message.
     pub fn return_if_shared(&self, host: &mut impl Host, delivery: Delivery) {
-        if self.get(delivery.number).is_some_and(|found| found.filter.group().is_some()) {
+        if self.is_shared(delivery.number) {
             self.respond(host, delivery, Verdict::Nak, None);
         }
     }

@@ -14,7 +14,7 @@ use crate::connections::{
     LINK_PENDING_MAX, YIELD_BYTES,
 };
 use crate::imports::headers_for_stream;
-use crate::monitoring::{Direction, Event, EventQueue};
+use crate::monitoring::{Direction, Event, EventQueue, ServerTraffic};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
 use crate::protocol::{lists_queue, ConnKind, Message};
@@ -48,11 +48,14 @@ pub(crate) struct Dispatcher<'a> {
     requester: Option<&'a [u8]>,
     /// Set in an account that restricts stream reads.
     check: Option<&'a mut ReadCheck>,
+    /// The counters of the message's account.
+    server_traffic: &'a mut ServerTraffic,
     outcome: FanOut,
 }
 
 impl<'a> Dispatcher<'a> {
     #[inline]
+    #[expect(clippy::too_many_arguments, reason = "it borrows separate fields of the engine")]
     pub(crate) fn new(
         conns: &'a mut Connections,
         subs: &'a mut Subscriptions,
@@ -61,6 +64,7 @@ impl<'a> Dispatcher<'a> {
         router: &'a mut RouterLink,
         tracing: &'a mut Option<Box<MessageTrace>>,
         line: &'a mut Vec<u8>,
+        server_traffic: &'a mut ServerTraffic,
     ) -> Self {
         let (conns, output, events, settings) = conns.for_delivery();
         Self {
@@ -76,6 +80,7 @@ impl<'a> Dispatcher<'a> {
             tracing,
             requester: None,
             check: None,
+            server_traffic,
             outcome: FanOut::default(),
         }
     }

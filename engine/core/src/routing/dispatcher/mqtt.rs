@@ -53,8 +53,11 @@ impl Dispatcher<'_> {
         let Some(endpoint) = conn.mqtt.as_deref() else { return false };
         let Some(&receiver) = endpoint.receivers.get(&number) else { return false };
         let (format, subject) = (endpoint.format, delivered_subject(matched, target, sub));
+        if hides(&sub.subject, subject) || !receiver.literals.match_subject(subject) {
+            return false;
+        }
         // As in nats-server, an MQTT client cannot be the subscriber of a push consumer.
-        if hides(&sub.subject, subject) || is_delivery(message.reply) {
+        if is_delivery(message.reply) {
             return false;
         }
         if sub.filtered && is_denied(conn, sub, subject) {

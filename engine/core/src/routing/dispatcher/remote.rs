@@ -122,6 +122,7 @@ impl Dispatcher<'_> {
             self.outcome.out_bytes += body_bytes as u64;
             self.outcome.routed_msgs += 1;
             self.outcome.routed_bytes += body_bytes as u64;
+            self.server_traffic.count_sent(conn.kind, body_bytes as u64);
         }
         if let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| !message.reply.is_empty()) {
             if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(message.reply)) {

@@ -4,6 +4,7 @@
 //! apply. Any other word allows nothing.
 
 use crate::protocol::trace_headers::{is_empty_block, remove_header, set_header};
+use crate::subjects::reserved::mqtt_original;
 use crate::subjects::subject;
 
 const NAME: &[u8] = b"Natsfleet-Reader";
@@ -70,13 +71,17 @@ impl<'a> ReadScope<'a> {
         both
     }
 
-    /// Returns whether a message that is stored under `name` may be read.
+    /// Returns whether a message that is stored under `name` may be read. For the stored copy of an MQTT message, the
+    /// subject of its topic must be allowed, and neither subject denied.
     pub fn allows(self, name: &[u8]) -> bool {
-        self.holds(|allowed| subject::matches(allowed, name), |denied| subject::matches(denied, name))
+        let original = mqtt_original(name);
+        let denies = |denied: &[u8]| std::iter::once(name).chain(original).any(|name| subject::matches(denied, name));
+        self.holds(|allowed| subject::matches(allowed, original.unwrap_or(name)), denies)
     }
 
     /// Returns false if no subject that matches `filter` may be read.
     pub fn may_allow(self, filter: &[u8]) -> bool {
+        let filter = mqtt_original(filter).unwrap_or(filter);
         self.holds(|allowed| subject::overlap(allowed, filter), |denied| subject::covers(denied, filter))
     }
 

@@ -79,6 +79,7 @@ mod tests {
     const OPTIONS: WsOptions = WsOptions {
         compress: true,
         masked_input: true,
+        binary_only: false,
         frame_bytes_max: None,
         fragment_compressed: true,
         message_bytes_max: 1 << 20,

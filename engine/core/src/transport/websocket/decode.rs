@@ -171,6 +171,7 @@ impl WsCodec {
         let expected = FrameContext {
             compress: self.options.compress,
             masked: self.options.masked_input,
+            binary_only: self.options.binary_only,
             message_open: self.message_open,
         };
         if self.header_len == 0 {

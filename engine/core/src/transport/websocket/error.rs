@@ -23,6 +23,8 @@ pub enum WsError {
     ControlCompressed,
     /// A text or binary frame while a fragmented message is open.
     MessageInterrupted,
+    /// A text frame where only binary frames are allowed.
+    TextForbidden,
     /// A continuation without an open message, or with RSV1.
     ContinuationInvalid,
     /// An opcode that RFC 6455 reserves.
@@ -45,6 +47,7 @@ impl WsError {
         match self {
             Self::PayloadExceeded => 1009,
             Self::CompressedDataCorrupt => 1007,
+            Self::TextForbidden => 1003,
             _ => 1002,
         }
     }
@@ -66,6 +69,7 @@ impl fmt::Display for WsError {
             Self::ControlFragmented => "control frame does not have final bit set",
             Self::ControlCompressed => "control frame must not be compressed",
             Self::MessageInterrupted => "new message started before final frame for previous message was received",
+            Self::TextForbidden => "MQTT packets must be sent in binary frames",
             Self::ContinuationInvalid => "invalid continuation frame",
             Self::OpcodeUnknown(opcode) => return write!(f, "unknown opcode {opcode}"),
             Self::LengthInvalid => "invalid 64-bit payload length",

@@ -46,6 +46,7 @@ impl Opcode {
 pub(super) struct FrameContext {
     pub(super) compress: bool,
     pub(super) masked: bool,
+    pub(super) binary_only: bool,
     pub(super) message_open: bool,
 }
 
@@ -122,6 +123,7 @@ fn check_start(first: u8, second: u8, context: &FrameContext) -> Result<Opcode, 
                 return Err(WsError::ControlCompressed);
             }
         }
+        Opcode::Text if context.binary_only => return Err(WsError::TextForbidden),
         Opcode::Text | Opcode::Binary if context.message_open => return Err(WsError::MessageInterrupted),
         Opcode::Continuation if !context.message_open || compressed => return Err(WsError::ContinuationInvalid),
         Opcode::Text | Opcode::Binary | Opcode::Continuation => {}

@@ -41,6 +41,8 @@ pub struct WsOptions {
     pub compress: bool,
     /// The peer must mask its frames; false when no-masking was agreed.
     pub masked_input: bool,
+    /// The protocol inside, which is MQTT, forbids text frames.
+    pub binary_only: bool,
     /// Largest payload of one outgoing frame; [`BROWSER_FRAME_BYTES_MAX`] for browsers, None for no limit.
     pub frame_bytes_max: Option<usize>,
     /// Whether a compressed message may span frames; Safari fails on those.

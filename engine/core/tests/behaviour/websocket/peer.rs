@@ -14,6 +14,7 @@ pub const PONG: u8 = 10;
 pub const PLAIN: WsOptions = WsOptions {
     compress: false,
     masked_input: true,
+    binary_only: false,
     frame_bytes_max: None,
     fragment_compressed: true,
     message_bytes_max: 1_048_576,

@@ -17,6 +17,7 @@ fn options() -> impl Strategy<Value = WsOptions> {
         .prop_map(|(compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max)| WsOptions {
             compress,
             masked_input,
+            binary_only: false,
             frame_bytes_max,
             fragment_compressed,
             message_bytes_max,

@@ -1,0 +1,63 @@
+"""Limits that are met exactly or exceeded, and TTLs that are enabled late."""
+
+import pytest
+
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import JETSTREAM, jetstream_client
+from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.servers import ServerKind, running_server
+
+RECORD_BYTES = 1000
+
+
+@pytest.mark.parametrize(("storage", "overhead"), [("file", 30), ("memory", 16)])
+@pytest.mark.parametrize("is_pipelined", [False, True])
+async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined):
+    limits = f"max_file: {5 * RECORD_BYTES}, max_mem: {5 * RECORD_BYTES}"
+    config = JETSTREAM + f"accounts {{ A {{ jetstream {{ {limits} }}, users: [{{ user: a, password: a }}] }} }}"
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, jetstream_client(server, "a") as js:
+        await js.create_stream("S", storage=storage)
+        payload = bytes(RECORD_BYTES - overhead - len("S.a"))
+        if is_pipelined:
+            await js.client.subscribe("ack", sid="77")
+            await js.client.send(b"PUB S.a ack %d\r\n%s\r\n" % (len(payload), payload) * 8)
+            acks = [(await js.client.expect_message()).json() for _ in range(8)]
+        else:
+            acks = [await js.publish("S.a", payload) for _ in range(8)]
+        assert sorted(each.get("error", {}).get("err_code", 0) for each in acks) == [0] * 5 + [10002] * 3
+        assert (await js.state("S"))["bytes"] == 5 * RECORD_BYTES
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_enabling_ttls_expires_what_a_mirror_already_holds(tmp_path, restarts):
+    mirror = {"name": "COPY", "mirror": {"name": "S"}, "num_replicas": 3, "deny_delete": True}
+    async with jetstream_cluster(tmp_path) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream("S", allow_msg_ttl=True)
+            await js.api("STREAM.CREATE.COPY", **mirror)
+            await js.wait_for_stream_interest("S.a")
+            for fields in ((), ("Nats-TTL: 8s",), ("Nats-TTL: 1h",), ("Nats-TTL: 8s",)):
+                await js.publish("S.a", b"m", *fields)
+            await js.wait_for_messages("COPY", 4)
+            await js.api("STREAM.UPDATE.COPY", **mirror, allow_msg_ttl=True)
+        if restarts:
+            for name in cluster.names:
+                await cluster.stop(name)
+            await cluster.start(*cluster.names)
+            await cluster.wait_ready()
+        async with cluster.client("n1") as js:
+
+            async def has_expired():
+                state = (await js.try_api("STREAM.INFO.COPY", deleted_details=True)).get("state", {})
+                return (state.get("messages"), state.get("deleted")) == (2, [2, 4])
+
+            await eventually(has_expired, within_s=30)
+
+
+async def test_subject_above_64_kib_is_rejected_with_an_error():
+    config = f"{JETSTREAM}\nmax_control_line: 100000"
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, jetstream_client(server) as js:
+        await js.create_stream("S")
+        assert (await js.publish("S." + "a" * 65_533))["seq"] == 1
+        error = (await js.publish("S." + "a" * 65_534))["error"]
+        assert (error["err_code"], error["description"]) == (10054, "subject size exceeds maximum allowed")

@@ -1,0 +1,108 @@
+"""Workers on a shared subscription do each job once. `make faults` runs 100,000 jobs."""
+
+import time
+from collections import Counter
+
+import pytest
+
+from tests.faults.lengths import is_long_run
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.mqtt import mqtt_block, mqtt_config
+from tests.kit.raw_mqtt import PUBACK, ack, raw_mqtt
+from tests.kit.servers import ServerKind, running_server
+
+GROUP = "$share/workers/jobs"
+ACK_WAIT = 'ack_wait: "2s"'
+
+
+async def start_worker(clients, server, done, *, work_s, **options):
+    """A worker acknowledges each job after it has done it. `done` gets the worker's ID and the job."""
+
+    def work(_client, _data, message):
+        done.append((worker.client_id, message.payload))
+        time.sleep(work_s)
+
+    worker = await clients(server, **options)
+    worker.paho.on_message = work
+    await worker.subscribe(GROUP, 1)
+    return worker
+
+
+async def add_jobs(producer, count):
+    jobs = [b"%d" % number for number in range(count)]
+    for start in range(0, count, 5000):
+        await producer.publish_all("jobs", jobs[start : start + 5000], 1)
+    return jobs
+
+
+async def wait_until_done(server, *, within_s=120):
+    async with jetstream_client(server) as js:
+
+        async def is_empty():
+            return (await js.state("$MQTT_msgs"))["messages"] == 0
+
+        await eventually(is_empty, within_s=within_s, what="all jobs to be acknowledged")
+
+
+@pytest.mark.parametrize("version", [4, 5])
+async def test_backlog_that_takes_longer_than_ack_wait_is_done_once(mqtt5, version):
+    async with running_server(ServerKind.NATSFLEET, config=mqtt_config(ACK_WAIT)) as server:
+        done, options = [], {"ReceiveMaximum": 1} if version == 5 else {}
+        for _ in range(3):
+            await start_worker(mqtt5, server, done, work_s=0.1, version=version, **options)
+        jobs = await add_jobs(await mqtt5(server), 180)
+        await wait_until_done(server)
+    assert Counter(job for _, job in done) == Counter(jobs)
+
+
+async def test_killed_worker_repeats_only_what_it_had_in_flight(tmp_path, mqtt5):
+    count, window, done = 100_000 if is_long_run() else 4000, 4, []
+    async with jetstream_cluster(tmp_path, more=mqtt_block('ack_wait: "5s"')) as cluster:
+        servers = [*cluster.servers.values()] * 2
+        victim, *_ = [
+            await start_worker(mqtt5, each, done, work_s=0.005, ReceiveMaximum=window) for each in servers[:5]
+        ]
+        work = victim.paho.on_message
+
+        def work_until_killed(client, data, message):
+            work(client, data, message)
+            if len(done) > count // 2:
+                victim.cut()
+
+        victim.paho.on_message = work_until_killed
+        jobs = await add_jobs(await mqtt5(servers[0]), count)
+        await wait_until_done(servers[0], within_s=900)
+    assert victim.disconnect_reason is not None
+    repeated = Counter(job for _, job in done) - Counter(jobs)
+    assert {job for _, job in done} == set(jobs) and repeated.total() <= window
+    assert repeated.keys() <= {job for name, job in done if name == victim.client_id}
+
+
+@pytest.mark.parametrize("version", [4, 5])
+async def test_stuck_worker_holds_only_its_share(mqtt5, version):
+    async with running_server(ServerKind.NATSFLEET, config=mqtt_config(f"{ACK_WAIT}, max_ack_pending: 80")) as server:
+        stuck, done = await mqtt5(server, version=version, manual_ack=True), []
+        await stuck.subscribe(GROUP, 1)
+        await start_worker(mqtt5, server, done, work_s=0)
+        jobs = await add_jobs(await mqtt5(server), 1000)
+        await eventually(lambda: len(done) + len(stuck.messages) == len(jobs), within_s=60)
+        assert len(stuck.messages) == 10
+        stuck.cut()
+        await wait_until_done(server)
+    assert Counter(job for _, job in done) == Counter(jobs)
+
+
+async def test_job_that_is_acknowledged_after_unsubscribe_is_not_repeated(mqtt5):
+    config = mqtt_config(ACK_WAIT)
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, raw_mqtt(server, version=5) as leaving:
+        await leaving.connect("leaving", properties=b"\x21\0\1")
+        await leaving.subscribe(GROUP, 1)
+        jobs, done = await add_jobs(await mqtt5(server), 5), []
+        first = await leaving.next_publish()
+        await start_worker(mqtt5, server, done, work_s=0)
+        await leaving.unsubscribe(GROUP)
+        await leaving.send(ack(PUBACK, first.id))
+        await wait_until_done(server)
+    assert Counter([first.payload, *(job for _, job in done)]) == Counter(jobs)
