@@ -3,7 +3,6 @@
 import itertools
 import shutil
 import threading
-import time
 from collections import Counter
 from contextlib import contextmanager, suppress
 
@@ -29,7 +28,7 @@ def _stay_connected(client, ports, stop):
             client.connect("127.0.0.1", next(ports))
             while not stop.is_set() and client.loop(0.02) == 0:
                 client.user_data_get()()
-        time.sleep(0.1)
+        stop.wait(0.1)
 
 
 @contextmanager

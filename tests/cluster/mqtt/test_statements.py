@@ -1,8 +1,9 @@
 """Normative statements of the MQTT specifications that a few packets decide. tests/mqtt-statements.md lists them all."""
 
 import pytest
-import trio
 
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
 from tests.kit.mqtt import WEBSOCKET, mqtt_config, unique
 from tests.kit.raw_client import open_connection
 from tests.kit.raw_mqtt import (
@@ -295,7 +296,16 @@ async def test_message_that_expires_in_flight_is_completed(server, mqtt5):
         await client.subscribe(topic, 2)
         await publisher.publish(topic, "m", 2, MessageExpiryInterval=1)
         sent = await client.next_publish()
-    await trio.sleep(2.1)  # the expiry interval, which counts whole seconds
+    # A retained message with a longer interval shows when the first one has expired.
+    await publisher.publish(marker := unique(), "m", 1, retain=True, MessageExpiryInterval=2)
+    async with jetstream_client(server) as js:
+
+        async def has_expired():
+            found = await js.api_unchecked("STREAM.MSG.GET.$MQTT_rmsgs", last_by_subj=f"$MQTT.rmsgs.{marker}")
+            return "error" in found
+
+        assert not await has_expired()
+        await eventually(has_expired, what="the retained message to expire")
     async with raw_mqtt(server, version=5) as client:
         await client.connect(name, clean=False, properties=expiry)
         again = await client.next_publish()

@@ -6,6 +6,8 @@ import itertools
 import json
 from typing import Any
 
+from msgspec import Struct
+
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents
@@ -31,6 +33,13 @@ METADATA = {
 }
 
 
+class AccountStats(Struct):
+    server: object
+    acc: str
+    conns: int
+    leafnodes: int
+
+
 class Router:
     """A `SystemEvents` on a stepped engine, with two accounts and a subscriber in the system account."""
 
@@ -47,11 +56,7 @@ class Router:
             server_id="ME",
             server_block=self._block,
             statistics=self._statistics,
-            account_stats=lambda name, view, leafnodes, server: {
-                "acc": name,
-                "conns": view.connections,
-                "leafnodes": leafnodes,
-            },
+            account_stats=lambda name, view, leafnodes, server: AccountStats(server, name, view.connections, leafnodes),
             new_id=lambda: "x" * 22,
         )
         self.events = SystemEvents(
