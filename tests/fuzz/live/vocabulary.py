@@ -29,7 +29,7 @@ def request_options() -> list[tuple[str, str]]:
     """Return the name and Go type of each option of a `$SYS.REQ` request."""
     for module in ("router.monitoring.endpoints", "shared.system.jetstream_status"):
         importlib.import_module(f"services.{module}")
-    names = {str: "string", bool: "bool", int: "int", list: "[]string", dict: "map"}
+    names = {str: "string", bool: "bool", int: "int", list: "[]string", tuple: "[]string", dict: "map"}
     fields = (each for kind in RequestOptions.__subclasses__() for each in list_fields(kind))
     return sorted({(each.key, "uint64" if each.annotation == Uint64 else names[type(each.omitted)]) for each in fields})
 

@@ -73,7 +73,7 @@ def read_backup(plain: bytes) -> dict[str, SavedConsumer]:
     backup = open_backup(io.BytesIO(S2Session("s2_fast").compress(plain)), StreamBounds())
     for batch in split_batches(backup.data):
         list(find_source_positions(STREAM, batch.summary))
-    encode_entry("", b"", seq=backup.last_seq)
+    encode_entry("", b"", seq=backup.bounds.last_seq)
     return backup.consumers
 
 
