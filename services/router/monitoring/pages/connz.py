@@ -81,7 +81,7 @@ def closed_row(closed: ClosedConnection) -> Row:
 
 
 class Clock(Struct, frozen=True, kw_only=True):
-    """Simultaneous readings of the wall clock and the engine's clock."""
+    """Readings of the wall clock and the engine's clock. On a busy host they can be milliseconds apart."""
 
     wall_ns: int
     engine_ns: int
@@ -103,7 +103,7 @@ class Page(Struct, frozen=True, kw_only=True):
 _SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], int | str], bool]]] = {
     "": (lambda row, clock: row.view.cid, False),
     "cid": (lambda row, clock: row.view.cid, False),
-    "start": (lambda row, clock: start_ns(row, clock), False),
+    "start": (lambda row, clock: row.metadata.started_ns, False),
     "subs": (lambda row, clock: row.view.subscriptions, True),
     "pending": (lambda row, clock: row.view.pending_bytes, True),
     "msgs_to": (lambda row, clock: row.view.traffic.out_msgs, True),
@@ -112,7 +112,7 @@ _SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], int | str], bool]]] = {
     "bytes_from": (lambda row, clock: row.view.traffic.in_bytes, True),
     "last": (lambda row, clock: last_ns(row, clock), True),
     "idle": (lambda row, clock: end_ns(row, clock) - last_ns(row, clock), True),
-    "uptime": (lambda row, clock: end_ns(row, clock) - start_ns(row, clock), False),
+    "uptime": (lambda row, clock: end_ns(row, clock) - row.metadata.started_ns, False),
     "stop": (lambda row, clock: end_ns(row, clock), True),
     "reason": (lambda row, clock: row.closed.reason_text if row.closed else "", False),
     "rtt": (lambda row, clock: row.view.rtt_ns, True),
@@ -283,7 +283,7 @@ def _connection(
     certificates: list[CertificateInfo],
 ) -> ConnectionInfo:
     view, metadata, closed = row.view, row.metadata, row.closed
-    started, last, end = start_ns(row, clock), last_ns(row, clock), end_ns(row, clock)
+    started, last, end = row.metadata.started_ns, last_ns(row, clock), end_ns(row, clock)
     client_type = _TYPES.get(metadata.connection_type, "")
     info = ConnectionInfo(
         cid=view.cid,
@@ -327,17 +327,10 @@ def _connection(
     )
 
 
-def start_ns(row: Row, clock: Clock) -> int:
-    """Return the wall-clock time at which the connection was accepted."""
-    if row.closed is not None:
-        return row.metadata.started_ns
-    return clock.to_wall(row.view.opened_ns) if row.view.accept_info is None else row.view.accept_info.at_ns
-
-
 def last_ns(row: Row, clock: Clock) -> int:
     """Return the wall-clock time of the connection's last input."""
     view = row.view
-    return clock.to_wall(view.last_in_ns) if view.last_in_ns else start_ns(row, clock)
+    return clock.to_wall(view.last_in_ns) if view.last_in_ns else row.metadata.started_ns
 
 
 def end_ns(row: Row, clock: Clock) -> int:

@@ -149,6 +149,15 @@ def test_connection_before_connect_reports_address() -> None:
     assert "name_tag" not in rendered
 
 
+def test_start_does_not_depend_on_the_clock_readings() -> None:
+    # A router that is preempted between the two readings would otherwise disagree with the others about the newest client.
+    delayed = replace(CLOCK, wall_ns=CLOCK.wall_ns + SECOND // 100)
+    rendered = connz(
+        select_all({}, [row()]), ConnzOptions(), server_id=SERVER_ID, clock=delayed, subscriptions={}, certificates={}
+    )
+    assert rendered.connections[0].start == "2023-11-14T22:12:46Z"
+
+
 def test_uptime_stops_at_close() -> None:
     rendered = page({"state": 1}, [closed()])["connections"][0]
     assert (rendered["uptime"], rendered["reason"]) == ("34s", "Client Closed")
@@ -179,9 +188,33 @@ def test_zero_stalls_are_omitted() -> None:
 )
 def test_sort_options(sort: str, expected: list[int]) -> None:
     rows = [
-        row(1, subscriptions=1, pending_bytes=5, traffic=Traffic(2, 9, 9, 1), opened_ns=2, last_in_ns=10, rtt_ns=2),
-        row(2, subscriptions=9, pending_bytes=1, traffic=Traffic(3, 5, 1, 5), opened_ns=3, last_in_ns=30, rtt_ns=1),
-        row(3, subscriptions=5, pending_bytes=9, traffic=Traffic(1, 1, 5, 9), opened_ns=1, last_in_ns=20, rtt_ns=3),
+        row(
+            1,
+            subscriptions=1,
+            pending_bytes=5,
+            traffic=Traffic(2, 9, 9, 1),
+            client={"start": 2},
+            last_in_ns=10,
+            rtt_ns=2,
+        ),
+        row(
+            2,
+            subscriptions=9,
+            pending_bytes=1,
+            traffic=Traffic(3, 5, 1, 5),
+            client={"start": 3},
+            last_in_ns=30,
+            rtt_ns=1,
+        ),
+        row(
+            3,
+            subscriptions=5,
+            pending_bytes=9,
+            traffic=Traffic(1, 1, 5, 9),
+            client={"start": 1},
+            last_in_ns=20,
+            rtt_ns=3,
+        ),
     ]
     assert cids({"sort": sort}, rows) == expected
 
