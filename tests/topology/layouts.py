@@ -111,9 +111,9 @@ def gateway(fleet):
         )
 
     start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
-    fleet.start(
-        "far", ACCOUNTS + IN_HUB_DOMAIN + block("far", "FAR", f'gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}]')
-    )
+    # The hub has no URL for FAR, so it would dial an address, for which the lab's certificates are not valid.
+    link = f'advertise: "{ports["far"]}", gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}]'
+    fleet.start("far", ACCOUNTS + IN_HUB_DOMAIN + block("far", "FAR", link))
     return {"far": Site(fleet["far"], leader="n1")}
 
 

@@ -6,6 +6,7 @@ from the router and is not cached.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
@@ -26,6 +27,8 @@ ALL_SERVERS: Final = "*"
 LOCAL_TIMEOUT_S: Final = 10.0
 REMOTE_TIMEOUT_S: Final = 3.0
 """Timeout for remote servers. It is short because a server that was just killed may still be listed."""
+HEALTH_REPEAT_S: Final = 2.0
+"""A local health request is repeated after this time, because a jetstream_node that restarts has dropped it."""
 
 ACCOUNT_STATISTICS: Final = "ACCSTATZ"
 """Statistics for all accounts on a server. This request has no per-server subject, so it is always broadcast."""
@@ -147,12 +150,27 @@ class ServerQueryClient:
         timeout_s = LOCAL_TIMEOUT_S if target == self.local else REMOTE_TIMEOUT_S
         try:
             subject = f"$SYS.REQ.SERVER.{target.id}.{request_name}"
-            payload = await self._link.request(subject, json.dumps(body).encode(), timeout_s=timeout_s)
+            is_local_health = request_name == "HEALTHZ" and target == self.local
+            request = self._request_repeatedly if is_local_health else self._link.request
+            payload = await request(subject, json.dumps(body).encode(), timeout_s=timeout_s)
         except (LinkLostError, LinkTimeoutError) as error:
             is_jetstream_down = isinstance(error, NoRespondersError) and request_name in STREAM_ENDPOINTS
             reason = "JetStream is not available" if is_jetstream_down else str(error)
             return ServerReply(server=target, error=reason, code=UNAVAILABLE)
         return parse_reply(payload, target, shape)
+
+    async def _request_repeatedly(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
+        """Return the first outcome of a request and of its repetition. The first request may just be slow."""
+        attempts = [asyncio.create_task(self._link.request(subject, body, timeout_s=timeout_s))]
+        try:
+            done, _ = await asyncio.wait(attempts, timeout=HEALTH_REPEAT_S)
+            if not done:
+                attempts.append(asyncio.create_task(self._link.request(subject, body, timeout_s=timeout_s)))
+                done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
+            return done.pop().result()
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
 
     async def _query_all(
         self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef], shape: Shape | None

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from services.shared.config.options.node import Options
 from services.shared.files.git_commit import read_git_commit
 from services.shared.net.listeners import (
-    DEFAULT_LISTEN_OPTIONS,
     ListenError,
     ListenOptions,
     join_host_port,
@@ -81,10 +80,10 @@ def write_pid_file(path: str) -> None:
 
 def _open_listener(spec: ListenerSpec) -> OpenListener:
     port = spec.port
-    if spec.listen_options != DEFAULT_LISTEN_OPTIONS:
-        # A socket that shares its port or defers `listen` would not detect a conflict with another program, so check
-        # first that the port is free.
-        probe = _bind(spec, port=port, listen_options=DEFAULT_LISTEN_OPTIONS)
+    if spec.listen_options.reuse_port:
+        # A socket that shares its port would not detect a conflict with another program, so check first that the port
+        # is free. The probe does not listen, because closing it would reset a client that has connected meanwhile.
+        probe = _bind(spec, port=port, listen_options=ListenOptions(deferred=True))
         os.close(probe.fd)
         port = probe.port
     return _bind(spec, port=port, listen_options=spec.listen_options)

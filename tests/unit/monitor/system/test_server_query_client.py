@@ -107,3 +107,22 @@ def test_account_stats_use_filtered_broadcast() -> None:
 def test_lost_link_reports_only_local_server() -> None:
     replies = run_query(FakeLink(is_lost=True), "VARZ", server="*")
     assert [(reply.server.name, reply.error) for reply in replies] == [("n1", "no router")]
+
+
+@pytest.mark.parametrize("answered", [0, 1], ids=["slow", "dropped"])
+def test_health_request_is_repeated_and_either_answer_counts(monkeypatch: pytest.MonkeyPatch, answered: int) -> None:
+    class UnreliableLink(FakeLink):
+        def __init__(self) -> None:
+            super().__init__()
+            self.count, self.is_repeated = 0, asyncio.Event()
+
+        async def request(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
+            number, self.count = self.count, self.count + 1
+            if number == 1:
+                self.is_repeated.set()
+            await (self.is_repeated if number == answered else asyncio.Event()).wait()
+            return await super().request(subject, body, timeout_s=timeout_s)
+
+    monkeypatch.setattr("services.monitor.system.client.HEALTH_REPEAT_S", 0.01)
+    [reply] = asyncio.run(asyncio.wait_for(ServerQueryClient(UnreliableLink(), IDENTITY).query("HEALTHZ"), 10))
+    assert reply.data == {"of": "N1"}
