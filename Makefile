@@ -125,6 +125,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Che
 	$(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations/previous_release.py
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
+	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --damage 1 --runs $$(($(CYCLES) * 100))
 
 fuzz: check-test-prerequisites build ## Fuzz the Python parsers, a running node and the engine. FUZZ_SECONDS=300 is the time per target
 	$(BIN)/python -m tests.fuzz --seconds $(FUZZ_SECONDS)

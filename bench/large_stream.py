@@ -1,35 +1,46 @@
-"""Measures the memory use and restart time of a stream with millions of small messages on many subjects.
+"""Measures the memory use, restart time and lookups of a stream with millions of small messages on many subjects.
 
     python -m bench.large_stream [--server ours|theirs] [--messages 10000000] [--subjects 1000000] [--size 16]
 
 Without `--server`, both servers are measured. Each is filled, restarted after SIGKILL, and restarted after a clean
 shutdown. Restart time runs from exec until stream info reports all messages. The info latency is a median.
+
+The store is then evicted from the page cache before each kind of lookup ("cold"), and the same lookups are repeated
+("warm"). Gets by sequence and by time are medians over random messages. "One subject" is the time
+to create a consumer for one subject from the middle of the stream, and to pull up to 100 messages.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
+import json
+import random
 import signal
 import statistics
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 
 from bench.comparison.rounds import run_generator
 from bench.hostile import MEGABYTE, resident_bytes
-from bench.kit.api_client import ApiClient
+from bench.jetstream.disk import evict
+from bench.kit.api_client import API_PREFIX, ApiClient
 from bench.kit.prerequisites import find_nats_server, load_generator, our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
 
 INFO = "STREAM.INFO.BENCH"
+GET = "STREAM.MSG.GET.BENCH"
 _FILL_SECONDS_MAX = 900.0
 _READY_SECONDS_MAX = 300.0
 # Polling interval.
 _PAUSE_SECONDS = 0.02
 _INFO_SAMPLES = 9
+_GET_SAMPLES = 100
+_PULLED_MAX = 100
 HEADER = f"{'server':<8}{'':<14}{'rate / start':>12}{'info':>10}{'memory':>12}{'per message':>14}"
 
 
@@ -63,17 +74,60 @@ def info_seconds(server: Server) -> float:
     return statistics.median(seconds)
 
 
+def median_get_seconds(client: ApiClient, requests: list[str]) -> float:
+    """Return the median latency of these message gets."""
+    seconds = []
+    for body in requests:
+        begin = time.monotonic()
+        client.request_until_accepted(GET, body, attempt_s=_READY_SECONDS_MAX)
+        seconds.append(time.monotonic() - begin)
+    return statistics.median(seconds)
+
+
+def filtered_read_seconds(client: ApiClient, subject: str, first_seq: int) -> float:
+    """Return how long it takes to create a consumer of one subject and to pull its first messages."""
+    begin, name = time.monotonic(), f"filtered-{time.monotonic_ns()}"
+    config = {"name": name, "filter_subject": subject, "ack_policy": "none"}
+    start = {"deliver_policy": "by_start_sequence", "opt_start_seq": first_seq}
+    body = json.dumps({"stream_name": "BENCH", "config": config | start})
+    created = client.request_until_accepted(f"CONSUMER.CREATE.BENCH.{name}", body, attempt_s=_READY_SECONDS_MAX)
+    missing = min(created["num_pending"], _PULLED_MAX)
+    client.send(f"{API_PREFIX}CONSUMER.MSG.NEXT.BENCH.{name}", str(missing))
+    while missing > 0:
+        if time.monotonic() - begin > _READY_SECONDS_MAX:
+            raise TimeoutError(f"the consumer did not deliver its last {missing} messages")
+        missing -= len(client.receive(1.0))
+    return time.monotonic() - begin
+
+
+def measure_lookups(label: str, server: Server, load: Load, directory: Path) -> None:
+    """Print the latency of each kind of lookup, cold and then warm."""
+    seqs = random.Random(1).choices(range(1, load.messages + 1), k=_GET_SAMPLES)
+    with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
+        state = client.request(INFO)["state"]
+        first, last = (datetime.fromisoformat(state[key]) for key in ("first_ts", "last_ts"))
+        times = [first + (last - first) * (1 - seq / load.messages) for seq in seqs]
+        subject = client.request(GET, '{"seq":1}')["message"]["subject"]
+        lookups: list[Callable[[], float]] = [
+            lambda: median_get_seconds(client, [json.dumps({"seq": seq}) for seq in seqs]),
+            lambda: median_get_seconds(client, [json.dumps({"start_time": at.isoformat()}) for at in times]),
+            lambda: filtered_read_seconds(client, subject, load.messages // 2),
+        ]
+        cold, warm = [], []
+        for lookup in lookups:
+            evict(directory)
+            cold.append(lookup())
+            warm.append(lookup())
+    for phase, seconds in (("cold", cold), ("warm", warm)):
+        results = zip(("by sequence", "by time", "one subject"), seconds, strict=True)
+        print(f"{label:<8}{phase:<14}" + ", ".join(f"{name} {took * 1e3:.2f} ms" for name, took in results), flush=True)
+
+
 def fill(server: Server, load: Load) -> float:
     """Fill the stream and return the rate in messages per second."""
-    command = [str(load_generator()), "store", "--in-flight", "1000", "--warmup", "0", "--addr", server.address]
+    command = [str(load_generator()), "store", "--in-flight", "20000", "--warmup", "0", "--addr", server.address]
     command += ["--messages", str(load.messages), "--subjects", str(load.subjects), "--size", str(load.size)]
     return float(run_generator(command, _FILL_SECONDS_MAX)["per_second"])
-
-
-def kill(server: Server) -> None:
-    """Send SIGKILL to all server processes."""
-    for pid in server.processes():
-        os.kill(pid, signal.SIGKILL)
 
 
 def measure(label: str, command: tuple[str, ...], load: Load, directory: Path) -> None:
@@ -86,19 +140,20 @@ def measure(label: str, command: tuple[str, ...], load: Load, directory: Path) -
         baseline = resident_bytes(server)
         rate = fill(server, load)
         print(format_line(label, "filled", f"{rate:.0f}/s", server, load, baseline), flush=True)
-        kill(server)
-    for end in ("kill", "stop"):
-        begin = time.monotonic()
-        with Server(launch, "tcp", storage=storage) as server:
+        for ending, end in (("kill", server.kill), ("stop", server.stop)):
+            end()
+            begin = time.monotonic()
+            server.start(_READY_SECONDS_MAX)
             ready = wait_complete(server, load.messages, begin)
-            print(format_line(label, f"after {end}", f"{ready:.2f} s", server, load, baseline), flush=True)
+            print(format_line(label, f"after {ending}", f"{ready:.2f} s", server, load, baseline), flush=True)
+        measure_lookups(label, server, load, directory)
 
 
 def format_line(label: str, phase: str, result: str, server: Server, load: Load, baseline: int) -> str:
     """Format the server's current metrics. `baseline` is its memory use without the stream."""
     memory = resident_bytes(server) - baseline
     info = f"{info_seconds(server) * 1e3:.1f} ms"
-    per_message = f"{memory / load.messages:.0f} bytes"
+    per_message = f"{memory / load.messages:.1f} bytes"
     return f"{label:<8}{phase:<14}{result:>12}{info:>10}{memory // MEGABYTE:>8} MiB{per_message:>14}"
 
 

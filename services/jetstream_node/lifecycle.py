@@ -187,7 +187,7 @@ class JetStreamNode:
         core.store.operate_nowait(limit_storage(None, memory_bytes, file_bytes))
         budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
         streams_bytes = None if is_configured else budget.streams
-        core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted))
+        core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted, budget.indexes))
         batch_limits = core.settings.options.limits.batch
         core.store.operate_nowait(SetBatchLimits(msgspec.convert(batch_limits, BatchLimits, from_attributes=True)))
         core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))

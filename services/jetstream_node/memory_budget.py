@@ -12,6 +12,8 @@ PROCESSES_BYTES: Final = 112 << 20
 FURTHER_ROUTER_BYTES: Final = 40 << 20
 CACHE_BYTES_MAX: Final = 192 << 20
 """Several times the batches that can be in memory under back-pressure."""
+INDEX_BYTES_MAX: Final = 64 << 20
+"""The indexes of about five million messages."""
 BACKLOG_BYTES_MAX: Final = 256 << 20
 _BACKLOG_MESSAGES_MIN: Final = 4
 
@@ -25,6 +27,8 @@ class MemoryBudget(NamedTuple):
     """Messages that wait to be stored."""
     cache: int
     """Freed buffers that the stream worker keeps for reuse."""
+    indexes: int
+    """The loaded indexes of file streams."""
 
     @property
     def uncommitted(self) -> int:
@@ -36,9 +40,10 @@ def divide_memory(options: Options, *, memory_bytes: int) -> MemoryBudget:
     """Give memory streams what the other parts leave, but at least a sixteenth."""
     cache = min(memory_bytes // 32, CACHE_BYTES_MAX)
     backlog = min(max(memory_bytes // 16, _BACKLOG_MESSAGES_MIN * options.max_payload_bytes), BACKLOG_BYTES_MAX)
+    indexes = options.fleet.index_cache_bytes or min(memory_bytes // 32, INDEX_BYTES_MAX)
     processes = PROCESSES_BYTES + FURTHER_ROUTER_BYTES * (options.fleet.routers - 1)
     outbound = options.fleet.pending_bytes_max
     if not 0 < outbound <= memory_bytes // 2:  # a larger limit was not chosen for this container
         outbound = default_pending_bytes(memory_bytes)
-    streams = max(memory_bytes - processes - outbound - backlog - cache, memory_bytes // 16)
-    return MemoryBudget(streams=streams, backlog=backlog, cache=cache)
+    streams = max(memory_bytes - processes - outbound - backlog - cache - indexes, memory_bytes // 16)
+    return MemoryBudget(streams=streams, backlog=backlog, cache=cache, indexes=indexes)

@@ -476,7 +476,7 @@ impl ToPy for operations::ArchiveChunk {
 }
 impl ToPy for operations::DiskStatus {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { total_bytes, free_bytes, wal_bytes, fsync } => instance!(py, operations.DiskStatus(total_bytes, free_bytes, wal_bytes, fsync)),
+        Self { total_bytes, free_bytes, wal_bytes, fsync, index_cache_bytes, index_loads } => instance!(py, operations.DiskStatus(total_bytes, free_bytes, wal_bytes, fsync, index_cache_bytes, index_loads)),
     } }
 }
 impl ToPy for operations::EncryptionProgress {
@@ -526,7 +526,7 @@ impl FromPy for operations::Operation {
         "SetLimits" => fields!(value, Self::SetLimits { account, limits }),
         "SetBatchLimits" => fields!(value, Self::SetBatchLimits { limits }),
         "SetCatchUpLimit" => fields!(value, Self::SetCatchUpLimit { max_bytes }),
-        "SetMemoryLimits" => fields!(value, Self::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes }),
+        "SetMemoryLimits" => fields!(value, Self::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes, index_bytes }),
         "SetRemoteUsage" => fields!(value, Self::SetRemoteUsage { streams }),
         "AwaitUsage" => fields!(value, Self::AwaitUsage {  }),
         "ConfigureReads" => fields!(value, Self::ConfigureReads { server, domain, seed, info_limit, request_limit }),

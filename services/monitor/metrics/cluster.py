@@ -97,8 +97,11 @@ def _collect_disk(disk: Disk) -> Iterator[Metric]:
         ("disk_bytes", "Size of the store's file system.", disk.total_bytes),
         ("disk_free_bytes", "Free space on the store's file system.", disk.free_bytes),
         ("wal_bytes", "Size of the WAL's open and spare segments.", disk.wal_bytes),
+        ("index_cache_bytes", "Size of the loaded indexes that can be evicted.", disk.index_cache_bytes),
     ):
         yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
+    loads = [(NO_LABELS, disk.index_loads)]
+    yield build_metric("counter", "natsfleet_jetstream_index_loads_total", "Index files that were read.", loads)
     fsync = disk.fsync
     buckets = [*zip(map(str, fsync.bounds_s), fsync.buckets, strict=True), ("+Inf", fsync.count)]
     yield HistogramMetricFamily("natsfleet_jetstream_fsync_seconds", "Latency of WAL fsyncs.", buckets, fsync.sum_s)

@@ -34,12 +34,14 @@ class LatencyReport(Struct, frozen=True):
 
 
 class DiskStatus(Struct, frozen=True):
-    """The size of the file system and of the WAL, and the latency of its fsyncs."""
+    """The size of the file system and of the WAL, the latency of its fsyncs, and the use of the index cache."""
 
     total_bytes: int
     free_bytes: int
     wal_bytes: int
     fsync: LatencyReport
+    index_cache_bytes: int
+    index_loads: int
 
 
 class EncryptionProgress(Struct, frozen=True):
@@ -305,6 +307,7 @@ class SetMemoryLimits(Operation[None], frozen=True):
     streams_bytes: int | None
     cache_bytes: int
     uncommitted_bytes: int
+    index_bytes: int
 
 
 Storage: TypeAlias = Literal["file", "memory"]

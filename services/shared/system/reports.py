@@ -55,12 +55,14 @@ class Histogram(msgspec.Struct, frozen=True):
 
 
 class Disk(msgspec.Struct, frozen=True):
-    """The store's file system and the WAL. Sizes are 0 where the file system reports none."""
+    """The store's file system, the WAL and the index cache. Sizes are 0 where the file system reports none."""
 
     total_bytes: int = 0
     free_bytes: int = 0
     wal_bytes: int = 0
     fsync: Histogram = Histogram()
+    index_cache_bytes: int = 0
+    index_loads: int = 0
 
 
 class ReadCounters(msgspec.Struct, frozen=True):

@@ -105,7 +105,7 @@ class Node:
         log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
         engine: Any = SimpleNamespace(publish=self._publish, hold_commands=lambda hold: None)
         resources = NodeResources(
-            memory_budget=MemoryBudget(streams=1 << 30, backlog=1 << 20, cache=0),
+            memory_budget=MemoryBudget(streams=1 << 30, backlog=1 << 20, cache=0, indexes=0),
             log=log,
             engine=engine,
             worker=worker,

@@ -123,6 +123,7 @@ pub enum Operation {
         streams_bytes: Option<u64>,
         cache_bytes: usize,
         uncommitted_bytes: usize,
+        index_bytes: usize,
     },
     /// Sets the sizes of streams by group, as their leaders have reported them. A stream without a size is removed.
     SetRemoteUsage {

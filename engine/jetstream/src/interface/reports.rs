@@ -53,13 +53,15 @@ pub struct NodeStatus {
     pub reads: ReadCounters,
 }
 
-/// The size of the file system and of the WAL, and the latency of its fsyncs.
+/// The size of the file system and of the WAL, the latency of its fsyncs, and the use of the index cache.
 #[derive(Debug)]
 pub struct DiskStatus {
     pub total_bytes: u64,
     pub free_bytes: u64,
     pub wal_bytes: u64,
     pub fsync: LatencyReport,
+    pub index_cache_bytes: u64,
+    pub index_loads: u64,
 }
 
 /// The direct gets that got no linearizable answer, by cause.

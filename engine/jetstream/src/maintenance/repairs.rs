@@ -126,8 +126,7 @@ impl Repairs {
                 replayed.apply(index, data, &mut Effects::default());
             }
         });
-        repair::copy_from(stream, &mut replayed);
-        Some(())
+        (!replayed.must_reopen()).then(|| repair::copy_from(stream, &mut replayed))
     }
 
     /// Advances the repairs that are due. Returns the groups that were polled, whose streams may have applied entries.
@@ -136,6 +135,7 @@ impl Repairs {
         raft: &mut Raft,
         replicas: &mut Replicas,
         transfers: &mut LeaderTransfers,
+        mut reopen: impl FnMut(&mut Raft, &mut Replicas, u32),
     ) -> Vec<u32> {
         let (now_ns, mut polled) = (self.clock.elapsed_ns(), Vec::new());
         let due_ns = |group| self.by_group.get(group).map_or(0, Repair::due_ns);
@@ -157,6 +157,10 @@ impl Repairs {
                     }
                     Action::HandOver(node) => {
                         transfers.start(raft, replicas, group, node);
+                        continue;
+                    }
+                    Action::Reopen => {
+                        reopen(raft, replicas, group);
                         continue;
                     }
                     Action::Found(reason) => Incident { reason, ..IncidentKind::DamageFound.bare() },

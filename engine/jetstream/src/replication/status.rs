@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use natsfleet_streams::raft::{Role, Unhealthy};
+use natsfleet_streams::store::IndexCache;
 
 use crate::interface::{DiskStatus, FollowerStatus, NodeStatus, RaftStatus, ReadCounters, ReplicaProblem};
 use crate::replicas::table::Replicas;
@@ -58,13 +59,21 @@ pub(crate) fn node(
     replicas: &Replicas,
     meta: &MetaGroup,
     reads: ReadCounters,
+    indexes: &IndexCache,
     now_ns: u64,
 ) -> NodeStatus {
     let groups = replicas.iter().map(|(id, _)| id).chain([META]);
     let groups = groups.filter_map(|id| Some((id, group(raft, replicas, meta, id, now_ns)?))).collect();
     let wal = raft.files();
     let (total_bytes, free_bytes) = wal.disk().map_or((0, 0), |disk| (disk.total, disk.free));
-    let disk = DiskStatus { total_bytes, free_bytes, wal_bytes: wal.bytes(), fsync: wal.fsync_latency.report() };
+    let disk = DiskStatus {
+        total_bytes,
+        free_bytes,
+        wal_bytes: wal.bytes(),
+        fsync: wal.fsync_latency.report(),
+        index_cache_bytes: indexes.used_bytes() as u64,
+        index_loads: indexes.loads(),
+    };
     NodeStatus { groups, disk, reads }
 }
 

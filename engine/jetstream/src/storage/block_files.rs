@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 
-use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, StorageError};
 
 use super::background::Background;
 use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
@@ -287,6 +287,10 @@ impl BlockStorage for BlockFiles {
         Ok(())
     }
 
+    fn index_cache(&self) -> IndexCache {
+        lock(&self.open).index_cache()
+    }
+
     fn read_bytes_min(&self) -> usize {
         if self.keys.is_authenticated() {
             AUTHENTICATED_READ_BYTES
@@ -443,6 +447,13 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.read(name, offset, into),
             Self::Disk(files) => files.read(name, offset, into),
+        }
+    }
+
+    fn index_cache(&self) -> IndexCache {
+        match self {
+            Self::Memory(files) => files.index_cache(),
+            Self::Disk(files) => files.index_cache(),
         }
     }
 

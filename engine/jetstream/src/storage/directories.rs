@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use natsfleet_streams::store::{check_versions, FileName, StorageError};
+use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
 
 use super::block_files::{create_directory, sync_directory, BlockFiles};
 use super::checkpoint_files::{self, Finding};
@@ -43,6 +43,10 @@ impl StreamDirs {
             open: Arc::default(),
             manifest,
         }
+    }
+
+    pub(crate) fn index_cache(&self) -> IndexCache {
+        lock(&self.open).index_cache()
     }
 
     fn path(&self, group: u32) -> PathBuf {

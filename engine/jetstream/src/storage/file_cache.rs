@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use natsfleet_streams::store::FileName;
+use natsfleet_streams::store::{FileName, IndexCache};
 
 use super::background::Background;
 use super::encryption::EncryptedFile;
 
+/// The limit on loaded indexes until the control plane sets one, and in the offline tools.
+const INDEX_CACHE_BYTES: usize = 64 << 20;
 const CAPACITY_MAX: u64 = 4096;
 /// The cache takes at most this fraction of the descriptor limit.
 const LIMIT_DIVISOR: u64 = 4;
@@ -23,13 +25,14 @@ struct Cached {
     last_used: u64,
 }
 
-/// An LRU cache of open files, and the threads that work on them.
+/// An LRU cache of open files, the threads that work on them, and the limit on the indexes loaded from them.
 #[derive(Debug)]
 pub(crate) struct FileCache {
     files: BTreeMap<FileKey, Cached>,
     capacity: usize,
     clock: u64,
     background: Arc<Background>,
+    indexes: IndexCache,
 }
 
 impl Default for FileCache {
@@ -42,6 +45,7 @@ impl Default for FileCache {
             capacity: (limit.rlim_cur / LIMIT_DIVISOR).clamp(2, CAPACITY_MAX) as usize,
             clock: 0,
             background: Arc::default(),
+            indexes: IndexCache::new(INDEX_CACHE_BYTES),
         }
     }
 }
@@ -55,6 +59,10 @@ impl FileCache {
 
     pub(super) fn background(&self) -> Arc<Background> {
         Arc::clone(&self.background)
+    }
+
+    pub(super) fn index_cache(&self) -> IndexCache {
+        self.indexes.clone()
     }
 
     pub(super) fn contains(&self, key: FileKey) -> bool {

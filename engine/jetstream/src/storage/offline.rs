@@ -9,7 +9,7 @@ use std::sync::Arc;
 use natsfleet_streams::api::{Query, QueryReply};
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
-use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError, Unreadable};
+use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, MemoryBlocks, StorageError, Unreadable};
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
 use natsfleet_streams::wal::{FileError, WalExtent, WalFiles};
 
@@ -123,6 +123,10 @@ impl BlockStorage for Overlay {
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.disk.list()
     }
+
+    fn index_cache(&self) -> IndexCache {
+        self.disk.index_cache()
+    }
 }
 
 /// A store, with one stream open at a time.
@@ -178,6 +182,7 @@ impl OfflineStore {
             Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
         self.findings.extend(report.warnings);
         stream.pass_unreadable();
+        self.findings.extend(stream.take_index_findings());
         let mut is_known = true;
         let apply = |index, data: &[u8]| {
             is_known &= entry::is_supported(data);
@@ -185,6 +190,9 @@ impl OfflineStore {
         };
         if let Some(Err(index)) = group.map(|group| self.raft.replay(group, report.applied, apply)) {
             self.findings.push(format!("WAL entry {index} cannot be read; later messages are missing"));
+        }
+        if let Some(cause) = stream.stall().filter(|cause| cause.system_error.is_some()) {
+            return Err(io::Error::other(cause));
         }
         self.stream = is_known.then_some(stream);
         is_known.then_some(()).ok_or_else(|| io::Error::other("the WAL has an entry of an unknown format version"))

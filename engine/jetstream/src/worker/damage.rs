@@ -34,7 +34,9 @@ impl StreamWorker {
         if self.replicas.repairing().is_empty() {
             return;
         }
-        for group in self.repairs.run(&mut self.raft, &mut self.replicas, &mut self.transfers) {
+        let Self { raft, replicas, transfers, lifecycle, snapshots, .. } = self;
+        let reopen = |raft: &mut _, replicas: &mut _, group| lifecycle.reopen(raft, replicas, snapshots, group);
+        for group in self.repairs.run(raft, replicas, transfers, reopen) {
             // The resumed entries may have erased messages or freed blocks.
             self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, 0);
             let is_waiting =

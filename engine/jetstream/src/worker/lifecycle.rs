@@ -234,6 +234,43 @@ impl Lifecycle {
         true
     }
 
+    /// Replaces a stream whose state is invalid with its last checkpoint and the entries since then, as a restart does.
+    pub(super) fn reopen(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        snapshots: &mut SnapshotTransfers,
+        group: u32,
+    ) {
+        let Some(old) = replicas.get(group).map(Replica::stream) else { return };
+        let (setup, config, last) = (old.setup().clone(), old.config().clone(), old.last_committed());
+        let name = setup.name.clone();
+        snapshots.drop_group(group);
+        let reopened = self.open_files(setup, config).and_then(|(mut stream, applied)| {
+            stream.examine_indexes()?;
+            // A damaged entry matters only if it is one of those that are needed.
+            let _complete = raft.replay(group, applied, |index, data| {
+                if index <= last {
+                    stream.apply(index, data, &mut Effects::default());
+                }
+            });
+            let is_complete = stream.last_committed() >= last;
+            is_complete.then_some(stream).ok_or_else(|| OpenError::Corrupt("its log cannot be read".into()))
+        });
+        match reopened {
+            Ok(stream) => {
+                replicas.set_leader(group, false);
+                raft.step_down(group, self.clock.elapsed_ns());
+                if let Some(replica) = replicas.get_mut(group) {
+                    replica.install_snapshot(stream);
+                }
+                replicas.process_effects(group);
+                self.events.warn(format!("stream {name:?} was opened anew, because an entry could not read an index"));
+            }
+            Err(error) => self.events.warn(format!("stream {name:?} cannot be opened anew, which is retried: {error}")),
+        }
+    }
+
     /// Opens a stream's files and returns the stream with its applied index.
     fn open_files(
         &mut self,

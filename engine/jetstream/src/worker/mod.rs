@@ -25,6 +25,7 @@ use natsfleet_core::role_link::stream_input;
 use natsfleet_core::role_link::trace::TRACED_PUBLISH;
 use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
+use natsfleet_streams::store::IndexCache;
 use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
 
 pub use self::config::NodeConfig;
@@ -72,6 +73,7 @@ pub(crate) struct StreamWorker {
     ready: Ready,
     peers: Peers,
     replicas: Replicas,
+    index_cache: IndexCache,
     proposer: Proposer,
     direct_gets: DirectGets,
     api_reads: ApiReads,
@@ -142,6 +144,7 @@ impl StreamWorker {
             file_checks: FileChecks::start(&raft, manifest, dirs.clone(), clock, Arc::clone(&events)),
             raft,
             ready: Ready::default(),
+            index_cache: dirs.index_cache(),
             replicas: Replicas::new(clock, Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
@@ -238,7 +241,19 @@ impl StreamWorker {
         let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
         self.api_reads.advance(ctx, &self.exchange);
         self.replicas.flush_outgoing(&self.exchange);
+        if self.index_cache.is_nearly_full() {
+            self.trim_index_cache();
+        }
         self.stall_timer.on_iteration_end();
+    }
+
+    /// An index that was used survives the first round, so it is evicted only if the unused ones are not enough.
+    #[cold]
+    fn trim_index_cache(&self) {
+        let rounds = self.replicas.iter().chain(self.replicas.iter());
+        for (_, replica) in rounds.take_while(|_| !self.index_cache.is_trimmed()) {
+            replica.stream().store().evict_indexes();
+        }
     }
 
     /// Returns how long the worker may sleep if no input arrives.

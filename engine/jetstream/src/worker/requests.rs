@@ -139,7 +139,8 @@ impl StreamWorker {
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
             Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
-            Operation::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes } => {
+            Operation::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes, index_bytes } => {
+                self.index_cache.set_limit(index_bytes);
                 self.proposer.limit_uncommitted(uncommitted_bytes);
                 self.replicas.memory_budget().set_limit(streams_bytes);
                 natsfleet_driver::allocator::fit_to_memory(cache_bytes);
@@ -168,8 +169,8 @@ impl StreamWorker {
                 return reply(OperationReply::GroupStatuses(statuses.collect()));
             }
             Operation::Status {} => {
-                let status =
-                    status::node(&mut self.raft, &self.replicas, &self.meta, *self.direct_gets.counters(), now_ns);
+                let reads = *self.direct_gets.counters();
+                let status = status::node(&mut self.raft, &self.replicas, &self.meta, reads, &self.index_cache, now_ns);
                 return reply(OperationReply::Status(Box::new(status)));
             }
             Operation::Inspect {} => {

@@ -1,10 +1,10 @@
 //! Simulated block storage that loses unsynced data, tears writes, fails calls and damages files.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use natsfleet_streams::store::{BlockStorage, FileName, StorageError};
+use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, StorageError};
 
 use crate::rng::SimRng;
 
@@ -69,12 +69,15 @@ struct Files {
     files: BTreeMap<FileName, File>,
     /// Removed files that may reappear until the next sync.
     removed: Vec<(FileName, File)>,
+    /// Files that were deleted behind the store's back. It may go on writing at their former end.
+    deleted: BTreeSet<FileName>,
     /// Calls left before all operations fail, simulating a crash.
     calls_until_crash: Option<usize>,
     /// All modifications except removals fail with this.
     write_error: Option<StorageError>,
     /// All reads fail with an error of the operating system.
     has_read_errors: bool,
+    index_cache: IndexCache,
 }
 
 impl Files {
@@ -97,6 +100,11 @@ impl Files {
 pub struct FaultyBlocks(Rc<RefCell<Files>>);
 
 impl FaultyBlocks {
+    /// Leaves the index cache either no room or unlimited room.
+    pub fn set_evicting(&self, is_evicting: bool) {
+        self.index_cache().set_limit(if is_evicting { 0 } else { usize::MAX });
+    }
+
     /// Makes all modifications fail after `calls` more calls.
     pub fn crash_after(&self, calls: usize) {
         self.0.borrow_mut().calls_until_crash = Some(calls);
@@ -143,12 +151,13 @@ impl FaultyBlocks {
 
     /// Corrupts or deletes a random block or index, and says which. Returns `None` if there is none.
     pub fn damage_message_file(&self, rng: &mut SimRng) -> Option<String> {
-        let files = &mut self.0.borrow_mut().files;
+        let Files { files, deleted, .. } = &mut *self.0.borrow_mut();
         let written =
             files.iter().filter(|(name, file)| !matches!(name, FileName::State(_)) && !file.cached.is_empty());
         let name = *written.clone().nth(rng.below(written.count()))?.0;
         if rng.percent(15) {
             files.remove(&name);
+            deleted.insert(name);
             return Some(format!("{name} is deleted"));
         }
         let at = files.get_mut(&name)?.corrupt(rng);
@@ -176,13 +185,17 @@ impl FaultyBlocks {
 }
 
 impl BlockStorage for FaultyBlocks {
+    fn index_cache(&self) -> IndexCache {
+        self.0.borrow().index_cache.clone()
+    }
+
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let files = &mut *self.0.borrow_mut();
         let fault = files.check_write();
         // A failed write may be partially applied.
         let bytes = if fault.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         let (file, from) = (files.files.entry(name).or_default(), offset as usize);
-        if file.cached.len() < from {
+        if file.cached.len() < from && !files.deleted.contains(&name) {
             return Err(StorageError::Failed("write would leave a hole in the file".into()));
         }
         let end = from + bytes.len();

@@ -40,6 +40,20 @@ impl Effects {
         self.outgoing.is_empty() && self.propose.is_empty() && self.responses.is_empty() && self.events.is_empty()
     }
 
+    /// Returns how much output there is, for `discard_after`.
+    #[inline]
+    pub(crate) fn mark(&self) -> [usize; 4] {
+        [self.outgoing.len(), self.propose.len(), self.responses.len(), self.events.len()]
+    }
+
+    /// Drops the output that was added since `mark`.
+    pub(crate) fn discard_after(&mut self, [outgoing, propose, responses, events]: [usize; 4]) {
+        self.outgoing.truncate(outgoing);
+        self.propose.truncate(propose);
+        self.responses.truncate(responses);
+        self.events.truncate(events);
+    }
+
     /// Sends a message.
     pub fn send(&mut self, address: Address, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         let mut builder = self.begin_message(address);

@@ -132,7 +132,7 @@ impl Consumer {
     /// Returns false for an entry of the redelivery queue that was since acknowledged, delayed or removed.
     pub(super) fn awaits_redelivery<B: BlockStorage>(&self, seq: u64, store: &Store<B>) -> bool {
         match self.position.policy {
-            AckPolicy::None => store.subject_of(seq).is_some(),
+            AckPolicy::None => store.contains(seq),
             _ => self.position.pending.get(seq).is_some_and(|entry| entry.queued && !entry.ack_proposed),
         }
     }
@@ -154,6 +154,11 @@ impl Consumer {
                 num_pending
             }
         }
+    }
+
+    /// Drops the cached `num_pending`, which is too high if an index was unavailable.
+    pub(crate) fn recount_pending(&mut self) {
+        self.leader.num_pending = None;
     }
 
     /// Ends the `no_wait` requests, except those with an expiry that have received nothing.

@@ -27,7 +27,7 @@ impl Consumer {
             "a pending message is above the ack floor and has been delivered",
         )?;
         require(
-            all_pending(&|entry| !entry.is_committed() || store.subject_of(entry.seq).is_some()),
+            all_pending(&|entry| !entry.is_committed() || store.contains(entry.seq)),
             "a message that the log has as pending is in the stream",
         )?;
         require(

@@ -52,7 +52,7 @@ impl Position {
         let from = self.delivered.stream + 1;
         if from <= self.initial_until {
             let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
-            if let Some(&seq) = rest.iter().find(|&&seq| store.subject_of(seq).is_some()) {
+            if let Some(&seq) = rest.iter().find(|&&seq| store.contains(seq)) {
                 return Some(seq);
             }
         }
@@ -62,7 +62,7 @@ impl Position {
     /// Counts the messages not yet delivered.
     pub(super) fn num_pending<B: BlockStorage>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
         let from = self.delivered.stream + 1;
-        let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.subject_of(seq).is_some()).count();
+        let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.contains(seq)).count();
         initial as u64 + store.count(filter, from.max(self.initial_until + 1))
     }
 

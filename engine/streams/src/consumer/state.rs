@@ -48,7 +48,7 @@ impl Consumer {
         if position.policy == AckPolicy::None {
             return;
         }
-        let exists = |seq: u64| seq <= delivered.stream && store.subject_of(seq).is_some();
+        let exists = |seq: u64| seq <= delivered.stream && store.contains(seq);
         for (&seq, message) in state.pending.iter().filter(|(seq, _)| exists(**seq)) {
             let attempts = state.redelivered.get(&seq).map_or(1, |count| count.saturating_add(1));
             let delay_ns = match message.timestamp.saturating_sub(now_ns) {

@@ -78,7 +78,7 @@ impl Letter {
 
     /// Returns whether the message is neither in the stream nor in the outbox.
     pub(super) fn lacks_content(&self, store: &Store<impl BlockStorage>) -> bool {
-        self.copy.is_none() && store.subject_of(self.seq).is_none()
+        self.copy.is_none() && !store.contains(self.seq)
     }
 
     /// Appends the letter to a batch, as the target will store it.

@@ -205,7 +205,7 @@ fn roll_up(
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
 ) {
-    let keep = u64::from(ctx.format == Format::V1 || contents.store().subject_of(seq).is_some());
+    let keep = u64::from(ctx.format == Format::V1 || contents.store().contains(seq));
     match rollup {
         // Clients purge a key prefix by publishing a rollup to a wildcard subject.
         Rollup::Subject if has_wildcard(subject) => {

@@ -19,7 +19,7 @@ pub(super) fn find_message(
         None => Some(request.seq),
     };
     Ok(from.and_then(|from| match request.next_by_subj.as_bytes() {
-        [] => store.subject_of(from).map(|_| from),
+        [] => store.contains(from).then_some(from),
         filter => store.next(&mut Filter::new([filter]), from),
     }))
 }

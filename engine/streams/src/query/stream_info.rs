@@ -28,7 +28,7 @@ pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRe
         state.num_subjects = store.subjects_len();
         state.num_deleted = totals.last_seq + 1 - totals.first_seq - totals.messages;
         if state.num_deleted > 0 && request.deleted_details {
-            state.deleted = store.gaps().into_iter().flat_map(|(from, to)| from..=to).take(DELETED_MAX).collect();
+            state.deleted = store.deleted().take(DELETED_MAX).collect();
         }
     }
     let lost = store.lost();

@@ -72,6 +72,9 @@ pub enum Action {
     Repaired(RepairedBlock),
     /// An entry has declared these messages lost.
     Lost(SeqSet),
+    /// Replace the stream: open its files anew, call [`Stream::examine_indexes`], and apply the log up to
+    /// [`Stream::last_committed`] of the old one. The request is repeated until then.
+    Reopen,
 }
 
 /// The repair of one replica.
@@ -212,7 +215,18 @@ impl Repair {
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         self.due_ns = now_ns + RETRY_NS;
-        self.work_on_files(stream.store_mut(), now_ns, &mut actions);
+        if now_ns >= self.read_due_ns {
+            self.read_due_ns = now_ns + RETRY_NS;
+            stream.retry_indexes();
+            stream.store_mut().retry_reads();
+        }
+        self.read_error_since_ns = stream.store().read_error().map(|_| self.read_error_since_ns.unwrap_or(now_ns));
+        if !stream.must_reopen() {
+            self.work_on_files(stream.store_mut(), now_ns, &mut actions);
+        } else if !stream.store().lacks_index() && now_ns >= self.write_due_ns {
+            self.write_due_ns = now_ns + WRITE_RETRY_NS;
+            actions.push(Action::Reopen);
+        }
         let applied = stream.applied();
         stream.resume(out);
         if stream.applied() > applied {
@@ -239,11 +253,6 @@ impl Repair {
 
     /// Examines or replaces at most one block.
     fn work_on_files<B: BlockStorage>(&mut self, store: &mut Store<B>, now_ns: u64, actions: &mut Vec<Action>) {
-        if now_ns >= self.read_due_ns {
-            self.read_due_ns = now_ns + RETRY_NS;
-            store.retry_reads();
-        }
-        self.read_error_since_ns = store.read_error().map(|_| self.read_error_since_ns.unwrap_or(now_ns));
         let blocks = store.repairable_blocks(self.is_round_complete).into_iter();
         for block in blocks.filter(|_| now_ns >= self.write_due_ns).collect::<Vec<_>>() {
             match store.repair_block(block) {
@@ -287,7 +296,7 @@ impl Repair {
             self.handover_pause_ns = self.handover_pause_ns.saturating_mul(2);
             actions.push(Action::HandOver(successor.node));
         }
-        if source.is_none() && now_ns >= self.started_ns + LOSS_DELAY_NS {
+        if source.is_none() && !stream.must_reopen() && now_ns >= self.started_ns + LOSS_DELAY_NS {
             self.declare_loss(stream, view, now_ns, out);
         }
     }

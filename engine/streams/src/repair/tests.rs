@@ -9,7 +9,7 @@ use serde_json::{json, Value};
 use super::*;
 use crate::api::Query;
 use crate::entry::{EntryBuilder, InboundMessage};
-use crate::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use crate::store::{BlockStorage, FileName, IndexCache, MemoryBlocks, StorageError};
 use crate::stream::{decode_messages, InboundKind, StreamConfig, StreamSetup};
 use crate::Freshness;
 
@@ -21,6 +21,7 @@ const STEP_NS: u64 = 50_000_000;
 struct Disk {
     files: Rc<RefCell<MemoryBlocks>>,
     fails_reads: Rc<Cell<bool>>,
+    index_cache: IndexCache,
 }
 
 impl BlockStorage for Disk {
@@ -44,6 +45,9 @@ impl BlockStorage for Disk {
     }
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.files.borrow().list()
+    }
+    fn index_cache(&self) -> IndexCache {
+        self.index_cache.clone()
     }
 }
 
@@ -497,6 +501,27 @@ fn block_and_index_that_are_both_gone_are_lost_on_a_single_replica() {
 }
 
 #[test]
+fn copies_without_an_index_leave_room_for_those_that_come_later() {
+    for is_lost in [false, true] {
+        let mut group = Group::filled(3, json!({}));
+        group.command(json!({"delete_message": {"seq": 2, "no_erase": true}}));
+        group.publish("a.1", "", "kept");
+        group.restart(|nodes| {
+            [FileName::Block(0), FileName::Index(0)].into_iter().for_each(|name| _ = nodes[0].disk.remove(name));
+            for node in &mut nodes[1..2 + usize::from(is_lost)] {
+                ["m-4.", "m-5."].into_iter().for_each(|text| node.disk.flip(text));
+            }
+        });
+        group.nodes[2].is_reachable = false;
+        group.run();
+        group.nodes[2].is_reachable = true;
+        (0..8).for_each(|_| _ = group.run());
+        assert_eq!(group.lost(), if is_lost { vec![4, 5] } else { vec![] });
+        group.assert_healed();
+    }
+}
+
+#[test]
 fn snapshot_lists_known_damage_and_stops_at_new_damage() {
     let mut group = Group::filled(1, json!({}));
     let Node { disk, stream, .. } = &mut group.nodes[0];
@@ -530,7 +555,7 @@ fn spoil(disk: &mut Disk, name: FileName, (how, place): (u8, usize)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     /// Each block stays intact on one replica, and is damaged on the others, with or without its index.
     #[test]
@@ -539,6 +564,7 @@ proptest! {
         removed in prop::collection::vec(1..90_u64, 0..12),
         is_compressed: bool,
         is_running: bool,
+        is_evicting: bool,
     ) {
         let compression = if is_compressed { "s2" } else { "none" };
         let mut group = Group::new(3, json!({"max_bytes": 256 << 10, "compression": compression}));
@@ -558,6 +584,10 @@ proptest! {
             }
         };
         group.nodes.iter_mut().for_each(|node| (0..2).for_each(|_| _ = node.stream.checkpoint().unwrap()));
+        for node in group.nodes.iter().filter(|_| is_evicting) {
+            node.disk.index_cache.set_limit(0);
+            (0..2).for_each(|_| node.stream.store().evict_indexes());
+        }
         if is_running {
             damage(&mut group.nodes);
         } else {

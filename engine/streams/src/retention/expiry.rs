@@ -102,7 +102,7 @@ impl Expiry {
         if store.totals().last_time_ns >= earlier_ns {
             return Ok(time_ns);
         }
-        if self.after_step.0 <= seq || store.subject_of(self.after_step.0).is_none() {
+        if self.after_step.0 <= seq || !store.contains(self.after_step.0) {
             let Some(found) = find_time(store, seq + 1, |later_ns| later_ns < earlier_ns)? else {
                 return Ok(store.totals().last_time_ns);
             };

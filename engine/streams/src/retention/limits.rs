@@ -104,6 +104,7 @@ impl<B: BlockStorage> Contents<B> {
 
     /// Returns the subject of an expired message if it leaves a delete marker, as the last one on a subject may.
     fn subject_to_mark(&mut self, seq: u64, ctx: &StreamContext<'_>) -> Result<Option<Vec<u8>>, Unreadable> {
+        self.store.prepare_removal(seq)?;
         let is_last = || self.store.subject_of(seq).and_then(|id| self.store.subject(id)).is_some_and(|s| s.count == 1);
         if ctx.marker_ttl_ns() <= 0 || (ctx.config.sealed && ctx.format != Format::V1) || !is_last() {
             return Ok(None);

@@ -10,13 +10,13 @@ pub(crate) use loading::Loading;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{StreamContext, StreamSetup};
-use crate::consumer::{ConsumerContext, Consumers, RecentDeliveries};
+use crate::consumer::{Consumer, ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, Filter, Store, SubjectId};
+use crate::store::{BlockStorage, Filter, StorageError, Store, SubjectId};
 use expiry::Expiry;
 use holds::Holds;
 
@@ -157,9 +157,24 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     pub(crate) fn restore_consumers(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {
-        self.consumers.restore(rest, setup)?;
+        self.consumers.restore(rest, setup)
+    }
+
+    /// Derives what the consumers do not store. If that lacks an index, all indexes are examined first.
+    pub(crate) fn finish_restore(&mut self) -> Result<(), StorageError> {
         self.consumers.find_refiltered(&self.store);
-        Some(())
+        if self.store.take_miss().is_some() {
+            self.store.recount()?;
+            self.consumers.find_refiltered(&self.store);
+        }
+        self.store.take_miss().map_or(Ok(()), |cause| Err(cause.into()))
+    }
+
+    /// Tries again to load the indexes that were unavailable.
+    pub(crate) fn retry_indexes(&mut self) {
+        if self.store.retry_indexes() {
+            self.consumers.iter_mut().for_each(Consumer::recount_pending);
+        }
     }
 
     pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
@@ -236,7 +251,9 @@ impl<B: BlockStorage> Contents<B> {
             self.store.skip_to(seq - 1);
         }
         while self.store.totals().messages > 0 && self.store.totals().first_seq < seq {
-            self.store.remove(self.store.totals().first_seq);
+            if self.store.remove(self.store.totals().first_seq).is_none() {
+                break;
+            }
         }
         let first = self.store.totals().first_seq;
         self.schedules.on_purged(first);

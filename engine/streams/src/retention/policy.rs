@@ -73,7 +73,7 @@ impl<B: BlockStorage> Contents<B> {
         let (store, keeps_all) = (&self.store, ctx.config.retention == Retention::Limits);
         let Some(consumer) = rest.u32().and_then(|number| self.consumers.for_deliveries(number)) else { return };
         let mut released = std::mem::take(&mut self.released);
-        let exists = |seq| store.subject_of(seq).is_some();
+        let exists = |seq| store.contains(seq);
         consumer.apply_deliveries(&mut rest, ctx, exists, |seq| {
             if !keeps_all {
                 released.push(seq);

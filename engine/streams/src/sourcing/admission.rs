@@ -128,7 +128,7 @@ fn purge_replaced(
         if has_wildcard(message.subject) {
             contents.purge(&String::from_utf8_lossy(message.subject), seq, 0, ctx);
         } else {
-            let is_stored = contents.store().subject_of(seq).is_some();
+            let is_stored = contents.store().contains(seq);
             contents.roll_up_subject(message.subject, u64::from(is_stored), ctx);
         }
     }

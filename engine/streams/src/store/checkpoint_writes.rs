@@ -3,9 +3,8 @@
 //! The store encodes the checkpoint into [`CheckpointWrites`], the storage performs them, and the store takes the
 //! outcome. The store stays in use meanwhile, but has only one checkpoint in progress.
 
-use super::checkpoint::encode_index;
 use super::files::{BlockStorage, FileName, StorageError};
-use super::Store;
+use super::{index_file, Store};
 
 /// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
 #[derive(Debug)]
@@ -120,9 +119,13 @@ impl<B: BlockStorage> Store<B> {
         }
         let sealed = self.segments.len() - usize::from(self.has_active_block);
         let mut indexes = Vec::new();
-        for segment in self.segments.iter_mut().take(sealed).filter(|s| !s.indexed && s.sparse.is_none()) {
-            indexes.push((segment.block, encode_index(segment)));
-            segment.indexed = true;
+        for segment in self.segments.iter_mut().take(sealed).filter(|segment| segment.sparse.is_none()) {
+            if !self.options.keeps_indexes {
+                segment.summarize();
+            }
+            let Some(index) = segment.index().filter(|_| !segment.has_file()) else { continue };
+            indexes.push((segment.block, index_file::encode(segment.block, &index.columns)));
+            segment.set_has_file(true);
             // Cancel the pending deletion of a same-named index left by a crash.
             self.obsolete.retain(|(name, _)| *name != FileName::Index(segment.block));
         }
@@ -147,8 +150,9 @@ impl<B: BlockStorage> Store<B> {
         self.dirty.extend(writes.blocks);
         self.obsolete.extend(writes.obsolete);
         for (block, _) in writes.indexes {
-            self.segments.iter_mut().filter(|segment| segment.block == block).for_each(|s| s.indexed = false);
+            self.position_of(block).into_iter().for_each(|at| self.segments[at].set_has_file(false));
         }
+        self.segments.iter().for_each(|segment| self.allow_eviction(segment));
         for name in writes.removed {
             if let FileName::Compressed(block) = name {
                 self.compressed.remove(&block);

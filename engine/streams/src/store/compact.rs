@@ -25,12 +25,11 @@ impl<B: BlockStorage> Store<B> {
         for at in run.clone() {
             let slots = self.segments.get(at).map_or(0, Segment::slots);
             for slot in 0..slots {
-                let Some(segment) = self.segments.get(at) else { return false };
-                let (seq, id, length) = (segment.seq(slot), segment.subject(slot), segment.extent(slot).1);
-                let link = segment.next_in_subject(slot);
-                if self.subject_of(seq).is_none() {
-                    continue;
-                }
+                let Some(segment) = self.segments.get(at).filter(|segment| segment.is_live(slot)) else { continue };
+                let Ok(index) = self.try_index(segment) else { return false };
+                let (seq, id, length) = (segment.seq(slot), index.subject(slot), index.extent(slot).1);
+                let link = index.next_in_subject(slot);
+                drop(index);
                 let Ok(Some(message)) = self.message(seq) else {
                     return false; // the blocks stay until the message is repaired or declared lost
                 };

@@ -8,8 +8,7 @@ use std::ops::Range;
 use super::compression::{self, PART_BYTES};
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, BLOCK_HEADER_BYTES};
-use super::subjects::NONE;
-use super::{SeqSet, Store, Unreadable};
+use super::{index_file, SeqSet, Store, Unreadable};
 
 /// Stands for the subject of a message whose record and index entry are both damaged. No real subject has a space.
 pub(super) const UNKNOWN_SUBJECT: &[u8] = b" ";
@@ -151,6 +150,7 @@ impl<B: BlockStorage> Store<B> {
         let Damage { corrupt, faulted, system_error, suspects, broken, findings, .. } = &self.damage;
         !(corrupt.is_empty() && faulted.is_empty() && self.copies.is_empty() && suspects.is_empty())
             || !(broken.is_empty() && findings.is_empty() && system_error.is_none())
+            || self.loading.needs_repair()
     }
 
     /// Returns whether a message is damaged on disk, even if a copy of it is in memory.
@@ -178,11 +178,14 @@ impl<B: BlockStorage> Store<B> {
 
     /// Takes the descriptions of the damage found since the last call.
     pub fn take_findings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.damage.findings)
+        [self.take_index_findings(), std::mem::take(&mut self.damage.findings)].concat()
     }
 
     /// Fails while the subject of a message is unknown. Lookups by subject and the totals are wrong until then.
     pub(crate) fn check_index(&self) -> Result<(), Unreadable> {
+        if let Some(cause) = &self.loading.miscounted {
+            return Err(cause.clone());
+        }
         let Some(id) = self.subjects.find(UNKNOWN_SUBJECT) else { return Ok(()) };
         let first = self.subjects.get(id).map(|subject| subject.first);
         let mut unknown = std::iter::successors(first, |&seq| self.follow_links(id, seq));
@@ -194,6 +197,10 @@ impl<B: BlockStorage> Store<B> {
     /// Lets entries be applied without these messages.
     pub(crate) fn give_up(&mut self, seqs: &SeqSet) {
         self.damage.given_up.add_all(seqs);
+    }
+
+    pub(crate) fn is_given_up(&self, seq: u64) -> bool {
+        self.damage.is_given_up(seq)
     }
 
     pub(crate) fn end_giving_up(&mut self) {
@@ -240,10 +247,11 @@ impl<B: BlockStorage> Store<B> {
             if let Some(problem) = problem.filter(|_| self.segments[at].live > 0) {
                 self.mark_broken(block, problem);
             }
-            let segment = &mut self.segments[at];
-            let is_listed = lengths.get(&FileName::Index(block)) == Some(&(segment.slots() as u64 * 8 + 4));
-            if segment.indexed && !is_listed && !self.is_checkpointing {
-                segment.indexed = false;
+            let segment = &self.segments[at];
+            let is_listed = lengths.get(&FileName::Index(block)) == Some(&index_file::file_bytes(segment));
+            // Loading an evicted index reports the file, and rebuilds the index.
+            if !is_listed && !self.is_checkpointing && self.try_index(segment).is_ok() && segment.has_file() {
+                segment.set_has_file(false);
                 let finding = format!("{} is missing or too short, and is written again", FileName::Index(block));
                 self.damage.findings.push(finding);
             }
@@ -283,12 +291,14 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn examine(&mut self, at: usize) -> Result<Examined, StorageError> {
         let (segment, written) = (&self.segments[at], self.written_bytes(at));
         let block = segment.block;
+        let index = self.try_index(segment)?;
+        let extents: Vec<_> = index.live_slots().map(|slot| (segment.seq(slot), index.extent(slot))).collect();
+        drop(index);
         self.pages.invalidate(block);
         let image = BlockImage::read(&self.blocks, (block, self.compressed.contains(&block)), 0..written as usize);
         let image = image.inspect_err(|error| self.damage.on_system_error(error, block));
         let (image, mut unreadable) = (image.map_err(StorageError::Unavailable)?, Vec::new());
-        for slot in (0..segment.slots()).filter(|&slot| segment.subject(slot) != NONE) {
-            let (seq, (offset, length)) = (segment.seq(slot), segment.extent(slot));
+        for (seq, (offset, length)) in extents {
             if u64::from(offset + length) > written {
                 break;
             }
@@ -321,7 +331,7 @@ impl<B: BlockStorage> Store<B> {
                 _ => self.damage.faulted.remove(seq),
             }
         }
-        if self.copies.is_empty() {
+        if self.copies.is_empty() && !self.lacks_index() {
             self.damage.system_error = None;
         }
     }

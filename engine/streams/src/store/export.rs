@@ -6,10 +6,9 @@
 //! Each block is verified before it is sent, and newly found damage ends the export. The state file lists the damage that
 //! was known at the start, so the receiver never takes it for intact data.
 
-use super::checkpoint::decode_index;
 use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
-use super::{SeqSet, Store};
+use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
 
 /// An export in progress.
@@ -35,8 +34,8 @@ impl<B: BlockStorage> Store<B> {
         let mut files = vec![(state, length)];
         for segment in &self.segments {
             files.push((FileName::Block(segment.block), u64::from(segment.end)));
-            if segment.indexed {
-                files.push((FileName::Index(segment.block), segment.slots() as u64 * 8 + 4));
+            if segment.has_file() {
+                files.push((FileName::Index(segment.block), index_file::file_bytes(segment)));
             }
         }
         self.exports += 1;
@@ -101,14 +100,14 @@ impl<B: BlockStorage> Store<B> {
 
     /// A damaged index is written again by the checkpoint of the next export.
     fn verify_index(&mut self, block: u64, length: u64) -> Result<(), StorageError> {
-        let (name, mut bytes) = (FileName::Index(block), vec![0; length as usize]);
-        if self.blocks.read(name, 0, &mut bytes).is_ok() && decode_index(block, &bytes).is_some() {
+        if index_file::read(&self.blocks, block, length).is_some() {
             return Ok(());
         }
-        if let Some(at) = self.position_of(block) {
-            self.segments[at].indexed = false;
+        if let Some(segment) = self.position_of(block).map(|at| &self.segments[at]) {
+            self.try_index(segment)?;
+            segment.set_has_file(false);
         }
-        Err(StorageError::Failed(format!("{name} cannot be read, and is written again")))
+        Err(StorageError::Failed(format!("{} cannot be read, and is written again", FileName::Index(block))))
     }
 
     /// Ends an export, allowing obsolete files to be deleted.

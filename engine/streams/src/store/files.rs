@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use super::CheckpointWrites;
+use super::{CheckpointWrites, IndexCache};
 
 /// Identifies one of a stream's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -118,6 +118,10 @@ pub trait BlockStorage {
     }
     /// All files with their lengths.
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError>;
+    /// Returns the limit that the store's loaded indexes share with those of other stores.
+    fn index_cache(&self) -> IndexCache {
+        IndexCache::default()
+    }
     /// Returns the file's bytes if they are in memory, for zero-copy reads.
     fn resident(&self, _name: FileName) -> Option<&[u8]> {
         None

@@ -4,9 +4,9 @@
 //! empty or compacted.
 
 use super::files::BlockStorage;
+use super::segment::SLOT_BYTES;
 use super::{record, Store, MEMORY_OVERHEAD};
 
-const SLOT_BYTES: u64 = 12;
 /// The most by which a record exceeds the size that the API reports.
 const RECORD_EXCESS_BYTES: u64 = record::OVERHEAD as u64 + 4 - MEMORY_OVERHEAD as u64;
 
@@ -14,7 +14,7 @@ impl<B: BlockStorage> Store<B> {
     /// Estimates the memory that the blocks, their index and the subjects take, in constant time.
     pub fn footprint_bytes(&self) -> u64 {
         // Removed records may still have slots.
-        let index = self.totals.messages * SLOT_BYTES + self.dead_bytes() / 4;
+        let index = self.totals.messages * SLOT_BYTES as u64 + self.dead_bytes() / 4;
         self.blocks.resident_bytes() + index + (self.tail.capacity() + self.subjects.footprint_bytes()) as u64
     }
 
@@ -48,7 +48,10 @@ mod tests {
     const BLOCK_BYTES: u32 = 64 << 10;
 
     fn memory_store() -> Store<MemoryBlocks> {
-        Store::empty(MemoryBlocks::default(), StoreOptions { in_memory: true, block_bytes: BLOCK_BYTES, seed: 1 })
+        Store::empty(
+            MemoryBlocks::default(),
+            StoreOptions { in_memory: true, block_bytes: BLOCK_BYTES, ..StoreOptions::default() },
+        )
     }
 
     #[test]

@@ -5,27 +5,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::files::{BlockStorage, FileName};
 use super::record::BLOCK_HEADER_BYTES;
 use super::segment::{Segment, SLOTS_MAX};
-use super::subjects::{SubjectId, NONE};
+use super::subjects::SubjectId;
 use super::Store;
 
 fn require(holds: bool, rule: &'static str) -> Result<(), &'static str> {
     holds.then_some(()).ok_or(rule)
 }
 
-fn live_slots(segment: &Segment) -> impl Iterator<Item = usize> + '_ {
-    (0..segment.slots()).filter(|&slot| segment.subject(slot) != NONE)
-}
-
 fn check_segment(segment: &Segment) -> Result<(), &'static str> {
+    let Some(index) = segment.index() else {
+        require(segment.has_file() && segment.summary.is_some(), "an evicted index has a file and a summary")?;
+        let live = (0..segment.slots()).filter(|&slot| segment.is_live(slot)).count();
+        return require(live == segment.live as usize, "an evicted index keeps its live slots");
+    };
+    let is_described = segment.summary.as_ref().is_none_or(|summary| summary.describes(index.subjects()));
+    require(is_described, "a summary counts the messages of its block")?;
     let slots = segment.slots();
     let sparse = segment.sparse.iter().flat_map(|sparse| [&sparse.seq_deltas, &sparse.lengths]);
-    let mut columns = [&segment.offsets, &segment.links].into_iter().chain(sparse);
+    let mut columns = [&index.columns.subjects, &index.columns.offsets, &index.columns.links].into_iter().chain(sparse);
     require(slots <= SLOTS_MAX && columns.all(|column| column.len() == slots), "an index has one value per slot")?;
     require((1..slots).all(|slot| segment.seq(slot - 1) < segment.seq(slot)), "the sequences of a block ascend")?;
-    require(!segment.indexed || segment.sparse.is_none(), "only a dense index has a file")?;
+    require(!segment.has_file() || segment.sparse.is_none(), "only a dense index has a file")?;
     let (mut count, mut bytes, mut end) = (0, 0, BLOCK_HEADER_BYTES as u32);
-    for slot in live_slots(segment) {
-        let (offset, length) = segment.extent(slot);
+    for slot in index.live_slots() {
+        let (offset, length) = index.extent(slot);
         require(slot >= segment.head as usize, "no live slot precedes the head")?;
         require(length == 0 || offset >= end, "records do not overlap")?;
         (count, bytes, end) = (count + 1, bytes + u64::from(length), end.max(offset + length));
@@ -57,11 +60,16 @@ impl<B: BlockStorage> Store<B> {
         require(totals.first_seq == first_seq, "first_seq is the first message, or follows last_seq")
     }
 
+    /// Needs all indexes, so it checks nothing while one is evicted.
     fn check_subjects(&self) -> Result<(), &'static str> {
+        if self.segments.iter().any(Segment::is_evicted) || self.loading.miscounted.is_some() {
+            return Ok(());
+        }
         let mut found: BTreeMap<SubjectId, [u64; 3]> = BTreeMap::new();
         for segment in &self.segments {
-            for slot in live_slots(segment) {
-                let (id, seq) = (segment.subject(slot), segment.seq(slot));
+            let Some(index) = segment.index() else { return Ok(()) };
+            for slot in index.live_slots() {
+                let (id, seq) = (index.subject(slot), segment.seq(slot));
                 let [_, last, count] = found.entry(id).or_insert([seq, seq, 0]);
                 require(*count == 0 || self.follow_links(id, *last) == Some(seq), "links skip no message")?;
                 (*last, *count) = (seq, *count + 1);
@@ -81,16 +89,16 @@ impl<B: BlockStorage> Store<B> {
             FileName::Block(block) | FileName::Compressed(block) => {
                 blocks.contains(&block) && name == self.file_of(block)
             }
-            FileName::Index(block) => self.segments.iter().any(|segment| segment.block == block && segment.indexed),
+            FileName::Index(block) => self.segments.iter().any(|segment| segment.block == block && segment.has_file()),
             FileName::State(_) => true,
         };
         require(!self.obsolete.iter().any(|&(name, _)| is_needed(name)), "no file in use awaits deletion")?;
-        let is_last = self.segments.back().is_some_and(|last| last.block == self.tail.block && !last.indexed);
+        let is_last = self.segments.back().is_some_and(|last| last.block == self.tail.block && !last.has_file());
         require(!self.has_active_block || is_last, "the write buffer belongs to the last block")
     }
 
     fn check_damage(&self) -> Result<(), &'static str> {
-        let (unreadable, exists) = (self.unreadable(), |seq: u64| self.subject_of(seq).is_some());
+        let (unreadable, exists) = (self.unreadable(), |seq: u64| self.contains(seq));
         require(unreadable.iter().all(exists), "an unreadable message stays in the index")?;
         require(self.damage.corrupt.intersection(&self.damage.faulted).is_empty(), "a read error is not damage")?;
         let is_replacement = |&seq: &u64| exists(seq) && !unreadable.contains(seq);

@@ -1,7 +1,7 @@
 //! Message lookup and counting by sequence, subject and time.
 //!
 //! Literal filters follow the per-subject links between messages. Wildcard filters scan the subject IDs in the index
-//! and cache each match result.
+//! and cache each match result. Both load an evicted index only if the block's summary does not answer.
 
 use std::convert::Infallible;
 
@@ -9,17 +9,19 @@ use natsfleet_core::subjects::subject;
 
 use super::files::BlockStorage;
 use super::filter::{Filter, FEW_SUBJECTS};
+use super::segment::Segment;
 use super::subjects::{SubjectId, NONE};
-use super::{Store, Unreadable};
+use super::{Store, Totals, Unreadable};
 
 impl<B: BlockStorage> Store<B> {
     /// The first message at or after `seq`.
     pub fn next_from(&self, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
-        self.segments.range(start..).find_map(|segment| {
-            let slot = segment.next_live(segment.slot_from(seq));
-            (slot < segment.slots()).then(|| segment.seq(slot))
-        })
+        self.segments_from(seq).find_map(|segment| first_live(segment, seq))
+    }
+
+    /// Iterates over the segments that have a slot at or after `seq`.
+    fn segments_from(&self, seq: u64) -> impl Iterator<Item = &Segment> {
+        self.segments.range(self.segments.partition_point(|segment| segment.end_seq() <= seq)..)
     }
 
     /// Returns the first message at or after `seq` that matches `filter`.
@@ -29,13 +31,10 @@ impl<B: BlockStorage> Store<B> {
             return None;
         }
         if filter.is_all() {
-            return match self.locate(seq) {
-                Some((at, slot)) if self.segments.get(at)?.subject(slot) != NONE => Some(seq),
-                _ => self.next_from(seq),
-            };
+            return if self.contains(seq) { Some(seq) } else { self.next_from(seq) };
         }
         let seq = match filter.known_match(seq) {
-            Some(known) if self.subject_of(known).is_some() => return Some(known),
+            Some(known) if self.contains(known) => return Some(known),
             Some(removed) => removed,
             None => seq,
         };
@@ -57,21 +56,38 @@ impl<B: BlockStorage> Store<B> {
         let mut seqs = std::iter::successors(self.next_from(seq), |&at| self.next_from(at + 1)).take(messages_max);
         seqs.find(|&at| {
             let subject = self.subject_of(at).and_then(|id| self.subjects.get(id));
-            subject.is_some_and(|subject| filter.matches(subject.name()))
+            subject.is_none_or(|subject| filter.matches(subject.name()))
         })
     }
 
     fn search(&self, filter: &mut Filter, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
-        for segment in self.segments.range(start..) {
-            let from = segment.next_live(segment.slot_from(seq));
-            for (at, &id) in segment.subjects.get(from..).unwrap_or(&[]).iter().enumerate() {
-                if id != NONE && self.matches_id(filter, id) {
-                    return Some(segment.seq(from + at));
-                }
+        let mut wanted = None;
+        for segment in self.segments_from(seq) {
+            if segment.is_evicted() && wanted.get_or_insert_with(|| self.wanted(filter, seq)).count(segment) == Some(0)
+            {
+                continue;
+            }
+            let Some(start) = first_live(segment, seq) else { continue };
+            let Some(index) = self.index(segment) else { return Some(start) };
+            let from = segment.slot_from(start);
+            if let Some(at) = index.subjects()[from..].iter().position(|&id| id != NONE && self.matches_id(filter, id))
+            {
+                return Some(segment.seq(from + at));
             }
         }
         None
+    }
+
+    /// Collects the matching subjects that have a message at or after `seq`.
+    fn wanted(&self, filter: &mut Filter, seq: u64) -> Wanted {
+        let mut wanted = Wanted { ids: Vec::new(), first: u64::MAX, last: 0 };
+        for (id, subject) in self.subjects.iter().filter(|(_, subject)| subject.last >= seq) {
+            if self.matches_id(filter, id) {
+                wanted.ids.push(id);
+                (wanted.first, wanted.last) = (wanted.first.min(subject.first), wanted.last.max(subject.last));
+            }
+        }
+        wanted
     }
 
     #[inline]
@@ -88,13 +104,13 @@ impl<B: BlockStorage> Store<B> {
         if seq > subject.last {
             return None;
         }
-        if self.subject_of(seq) == Some(id) {
+        if self.loaded_subject_of(seq) == Some(id) {
             return Some(seq);
         }
-        if self.subject_of(seq - 1) == Some(id) {
+        if self.loaded_subject_of(seq - 1) == Some(id) {
             return self.follow_links(id, seq - 1);
         }
-        if subject.count > self.scan_length(id) {
+        if self.is_scan_shorter(id) {
             return self.find_from(id, seq);
         }
         let mut at = subject.first;
@@ -104,34 +120,41 @@ impl<B: BlockStorage> Store<B> {
         Some(at)
     }
 
-    /// Returns the average number of messages scanned to find one with this subject.
-    fn scan_length(&self, id: SubjectId) -> u64 {
-        self.totals.messages / self.subjects.get(id).map_or(1, |subject| subject.count.max(1))
+    /// Like `subject_of`, but `None` if the index is evicted.
+    #[inline]
+    fn loaded_subject_of(&self, seq: u64) -> Option<SubjectId> {
+        let (at, slot) = self.locate(seq)?;
+        self.segments[at].index().map(|index| index.subject(slot))
+    }
+
+    /// Returns whether scanning for one message of a subject costs less than following all of its links.
+    fn is_scan_shorter(&self, id: SubjectId) -> bool {
+        let count = self.subjects.get(id).map_or(1, |subject| subject.count.max(1));
+        self.loading.has_evicted.get() || count > self.totals.messages / count
     }
 
     /// Scans from `seq` for a message with this subject.
     fn find_from(&self, id: SubjectId, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
-        let mut rest = self.segments.range(start..);
-        rest.find_map(|segment| segment.find(segment.slot_from(seq), id).map(|slot| segment.seq(slot)))
+        let last = self.subjects.get(id)?.last;
+        let segments = self.segments_from(seq).take_while(|segment| segment.first <= last);
+        segments.filter(|segment| may_have(segment, id)).find_map(|segment| match self.index(segment) {
+            Some(index) => index.find(segment.slot_from(seq), id).map(|slot| segment.seq(slot)),
+            None => first_live(segment, seq),
+        })
     }
 
     /// Returns the subject's next message after `seq`, which may itself be deleted.
     pub(super) fn follow_links(&self, id: SubjectId, seq: u64) -> Option<u64> {
         let mut at = seq;
-        loop {
-            let Some((segment, slot)) = self.locate(at).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)))
-            else {
-                return self.find_from(id, at);
-            };
-            if at != seq && segment.subject(slot) == id {
+        while let Some((index, slot)) = self.locate(at).and_then(|(at, slot)| Some((self.segments[at].index()?, slot)))
+        {
+            if at != seq && index.subject(slot) == id {
                 return Some(at);
             }
-            match segment.next_in_subject(slot) {
-                Some(next) => at = next,
-                None => return self.find_from(id, at + 1),
-            }
+            let Some(next) = index.next_in_subject(slot) else { break };
+            at = next;
         }
+        self.find_from(id, at.max(seq + 1))
     }
 
     /// Like `follow_links`, but stores the result as a direct link.
@@ -148,7 +171,7 @@ impl<B: BlockStorage> Store<B> {
     /// The last message of the subject before `seq`.
     pub(super) fn previous_of(&self, id: SubjectId, seq: u64) -> Option<u64> {
         let subject = self.subjects.get(id)?;
-        if subject.count <= self.scan_length(id) {
+        if !self.is_scan_shorter(id) {
             let mut at = subject.first;
             while let Some(next) = self.follow_links(id, at).filter(|&next| next < seq) {
                 at = next;
@@ -156,8 +179,11 @@ impl<B: BlockStorage> Store<B> {
             return Some(at);
         }
         let end = self.segments.partition_point(|segment| segment.first < seq);
-        let mut before = self.segments.range(..end).rev();
-        before.find_map(|segment| segment.find_back(segment.slot_from(seq), id).map(|slot| segment.seq(slot)))
+        let mut before = self.segments.range(..end).rev().filter(|segment| may_have(segment, id));
+        before.find_map(|segment| match self.index(segment) {
+            Some(index) => index.find_back(segment.slot_from(seq), id).map(|slot| segment.seq(slot)),
+            None => first_live(segment, 0).filter(|&first| first < seq),
+        })
     }
 
     /// Counts the messages at or after `seq` that match `filter`.
@@ -167,7 +193,8 @@ impl<B: BlockStorage> Store<B> {
         }
         let from_start = seq <= self.totals.first_seq;
         if filter.is_all() {
-            return if from_start { self.totals.messages } else { self.count_slots(seq, |_| true) };
+            let counts = self.segments_from(seq).map(|segment| segment.count_live(segment.slot_from(seq)) as u64);
+            return if from_start { self.totals.messages } else { counts.sum() };
         }
         // Each literal that has messages on both sides of `seq` may need a scan of its own.
         if let Some(literals) = filter.literals() {
@@ -182,7 +209,9 @@ impl<B: BlockStorage> Store<B> {
             let matching = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
             return matching.map(|(_, subject)| subject.count).sum();
         }
-        let count = self.count_slots(seq, |id| self.matches_id(filter, id));
+        let has_evicted = self.loading.has_evicted.get() && self.segments_from(seq).any(Segment::is_evicted);
+        let wanted = has_evicted.then(|| self.wanted(filter, seq));
+        let count = self.count_slots(seq, wanted, |id| self.matches_id(filter, id));
         filter.clear_cache();
         count
     }
@@ -195,8 +224,9 @@ impl<B: BlockStorage> Store<B> {
         if seq > subject.last {
             return 0;
         }
-        if subject.count > self.scan_length(id) {
-            return self.count_slots(seq, |other| other == id);
+        if self.is_scan_shorter(id) {
+            let wanted = Wanted { ids: vec![id], first: subject.first, last: subject.last };
+            return self.count_slots(seq, Some(wanted), |other| other == id);
         }
         let mut before = 0;
         let mut at = subject.first;
@@ -210,14 +240,19 @@ impl<B: BlockStorage> Store<B> {
         subject.count - before
     }
 
-    fn count_slots(&self, seq: u64, mut is_match: impl FnMut(SubjectId) -> bool) -> u64 {
-        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
-        let mut count = 0;
-        for segment in self.segments.range(start..) {
-            let slots = segment.subjects.get(segment.slot_from(seq)..).unwrap_or(&[]);
-            count += slots.iter().filter(|&&id| id != NONE && is_match(id)).count() as u64;
-        }
-        count
+    /// Counts the messages whose subject satisfies `is_match`. With those subjects in `wanted`, summaries are used.
+    fn count_slots(&self, seq: u64, wanted: Option<Wanted>, mut is_match: impl FnMut(SubjectId) -> bool) -> u64 {
+        let count = |segment: &Segment| {
+            let from = segment.slot_from(seq);
+            match wanted.as_ref().and_then(|wanted| wanted.count(segment)) {
+                Some(count) if count == 0 || from == 0 => count as usize,
+                _ => match self.index(segment) {
+                    Some(index) => index.subjects()[from..].iter().filter(|&&id| id != NONE && is_match(id)).count(),
+                    None => segment.count_live(from),
+                },
+            }
+        };
+        self.segments_from(seq).map(count).sum::<usize>() as u64
     }
 
     /// When a message was published.
@@ -312,24 +347,49 @@ impl<B: BlockStorage> Store<B> {
         matching.map(|(_, subject)| subject.last).max()
     }
 
-    /// Returns the inclusive ranges of deleted sequences between the first and last sequence.
-    pub fn gaps(&self) -> Vec<(u64, u64)> {
-        let mut gaps = Vec::new();
-        let mut expected = self.totals.first_seq;
-        for segment in &self.segments {
-            let mut slot = segment.next_live(0);
-            while slot < segment.slots() {
-                let seq = segment.seq(slot);
-                if seq > expected {
-                    gaps.push((expected, seq - 1));
-                }
-                expected = seq + 1;
-                slot = segment.next_live(slot + 1);
-            }
-        }
-        if self.totals.messages > 0 && expected <= self.totals.last_seq {
-            gaps.push((expected, self.totals.last_seq));
-        }
-        gaps
+    /// Iterates over the deleted sequences between the first and last sequence.
+    pub fn deleted(&self) -> impl Iterator<Item = u64> + '_ {
+        let Totals { first_seq, last_seq, .. } = self.totals;
+        let ends = self.segments.iter().map(Segment::end_seq);
+        let starts = self.segments.iter().map(|segment| segment.first).chain([last_seq + 1]);
+        let between = std::iter::once(first_seq).chain(ends).zip(starts).map(|(end, start)| end..start);
+        let inside = self.segments.iter().map(Some).chain([None]).map(|segment| {
+            let with_gaps = segment.filter(|segment| u64::from(segment.live) < segment.end_seq() - segment.first);
+            with_gaps.into_iter().flat_map(|segment| {
+                let is_deleted = |&seq: &u64| segment.slot(seq).is_none_or(|slot| !segment.is_live(slot));
+                (segment.first.max(self.totals.first_seq)..segment.end_seq()).filter(is_deleted)
+            })
+        });
+        between.zip(inside).flat_map(move |(gap, inside)| (gap.start.max(first_seq)..gap.end).chain(inside))
     }
+}
+
+/// The subjects that a lookup is for.
+struct Wanted {
+    /// In ascending order.
+    ids: Vec<SubjectId>,
+    /// The first and last sequence that any of them has.
+    first: u64,
+    last: u64,
+}
+
+impl Wanted {
+    /// Counts their messages in a block, if that needs no index.
+    fn count(&self, segment: &Segment) -> Option<u32> {
+        match segment.end_seq() <= self.first || segment.first > self.last {
+            true => Some(0),
+            false => segment.summary.as_ref()?.count(&self.ids),
+        }
+    }
+}
+
+fn may_have(segment: &Segment, id: SubjectId) -> bool {
+    segment.summary.as_ref().is_none_or(|summary| summary.count(&[id]) != Some(0))
+}
+
+/// The first message of a block at or after `seq`.
+#[inline]
+fn first_live(segment: &Segment, seq: u64) -> Option<u64> {
+    let slot = segment.next_live(segment.slot_from(seq));
+    (slot < segment.slots()).then(|| segment.seq(slot))
 }

@@ -1,8 +1,8 @@
 //! The message store: block files and their index.
 //!
-//! Blocks hold messages in sequence order. Memory use is twelve bytes per message ([`segment`]) plus each distinct
-//! subject ([`subjects`]), regardless of message size. Blocks are written lazily; a restart loads the last
-//! [`checkpoint`] and replays the Raft log from there.
+//! Blocks hold messages in sequence order. Each distinct subject ([`subjects`]) and a summary of each block
+//! ([`segment`]) stay in memory. A block's index takes twelve bytes per message, and is [loaded](loading) when needed.
+//! Blocks are written lazily; a restart loads the last [`checkpoint`] and replays the Raft log from there.
 //!
 //! A block is never appended to after a restart, so checkpointed data changes only by erasure and [`repair`]. A file is
 //! deleted only when no checkpoint refers to it. [`invariants`] has the rules for the state in memory.
@@ -17,7 +17,11 @@ mod export;
 mod files;
 mod filter;
 mod footprint;
+mod index_cache;
+mod index_file;
 mod invariants;
+mod live_slots;
+mod loading;
 mod lookup;
 mod prefetch;
 mod read;
@@ -26,6 +30,7 @@ mod repair;
 mod segment;
 mod seq_set;
 mod subjects;
+mod summary;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -37,6 +42,7 @@ pub use checkpoint_writes::CheckpointWrites;
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
+pub use index_cache::IndexCache;
 pub use prefetch::ReadWindow;
 pub use read::Unreadable;
 pub use record::Message;
@@ -46,6 +52,8 @@ pub use subjects::{Subject, SubjectId};
 
 use cache::ReadCache;
 use damage::Damage;
+use loading::Loading;
+use read::SingleReads;
 use segment::{Segment, SLOTS_MAX};
 use subjects::{Subjects, NONE};
 use tail::Tail;
@@ -64,11 +72,13 @@ pub struct StoreOptions {
     pub block_bytes: u32,
     /// Hash seed.
     pub seed: u64,
+    /// Whether loaded indexes stay in memory, outside the limit of the cache.
+    pub keeps_indexes: bool,
 }
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { in_memory: false, block_bytes: 8 << 20, seed: 0 }
+        Self { in_memory: false, block_bytes: 8 << 20, seed: 0, keeps_indexes: false }
     }
 }
 
@@ -95,6 +105,9 @@ pub struct Store<B: BlockStorage> {
     totals: Totals,
     segments: VecDeque<Segment>,
     subjects: Subjects,
+    cache: IndexCache,
+    loading: Loading,
+    single_reads: SingleReads,
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
     has_active_block: bool,
@@ -114,6 +127,8 @@ pub struct Store<B: BlockStorage> {
     checkpoints: u64,
     /// The last sequence in the newest durable checkpoint.
     checkpointed_seq: u64,
+    /// The size of the summaries in the newest checkpoint.
+    summary_bytes: usize,
     /// The storage is writing the last checkpoint in the background.
     is_checkpointing: bool,
     /// Exports in progress. No file is deleted while there is one.
@@ -133,6 +148,10 @@ pub struct Store<B: BlockStorage> {
 impl<B: BlockStorage> Store<B> {
     fn empty(blocks: B, options: StoreOptions) -> Self {
         Self {
+            cache: blocks.index_cache(),
+            loading: Loading::default(),
+            single_reads: SingleReads::default(),
+            summary_bytes: 0,
             blocks,
             options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
@@ -354,11 +373,23 @@ impl<B: BlockStorage> Store<B> {
         self.segments.get(at)?.slot(seq).map(|slot| (at, slot))
     }
 
-    /// Returns a message's subject ID, or `None` if there is no such message.
+    /// Segment and slot of a message.
+    #[inline]
+    fn locate_live(&self, seq: u64) -> Option<(usize, usize)> {
+        self.locate(seq).filter(|&(at, slot)| self.segments[at].is_live(slot))
+    }
+
+    /// Returns whether the stream has a message. This never loads an index.
+    #[inline]
+    pub fn contains(&self, seq: u64) -> bool {
+        self.locate_live(seq).is_some()
+    }
+
+    /// Returns a message's subject ID, or `None` if there is no such message or after a [miss](loading).
     #[inline]
     pub fn subject_of(&self, seq: u64) -> Option<SubjectId> {
-        let (segment, slot) = self.locate(seq)?;
-        self.segments.get(segment).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)
+        let (at, slot) = self.locate_live(seq)?;
+        self.index(&self.segments[at]).map(|index| index.subject(slot))
     }
 
     /// Returns the subject of a message without reading it.
@@ -366,20 +397,19 @@ impl<B: BlockStorage> Store<B> {
         self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
     }
 
-    /// Returns the size that the API reports for a message, without reading from disk.
+    /// Returns the size that the API reports for a message, without reading it.
     pub fn size_of(&self, seq: u64) -> Option<u64> {
-        self.subject_of(seq).and(self.locate(seq)).map(|(at, slot)| self.accounted_size(at, slot))
+        self.locate_live(seq).map(|(at, slot)| self.accounted_size(at, slot))
     }
 
     /// Removes a message and returns its subject ID, which can still be looked up.
     pub fn remove(&mut self, seq: u64) -> Option<SubjectId> {
-        let (at, slot) = self.locate(seq)?;
-        let id = self.segments.get(at).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)?;
+        let (at, slot) = self.locate_live(seq)?;
+        let id = self.index(&self.segments[at])?.subject(slot);
         self.totals.bytes = self.totals.bytes.saturating_sub(self.accounted_size(at, slot));
         self.totals.messages -= 1;
-        if let Some(segment) = self.segments.get_mut(at) {
-            segment.remove(slot);
-        }
+        self.segments[at].remove(slot);
+        // This may load other indexes, and evict this one.
         self.unlink_from_subject(id, seq);
         self.damage.forget(seq);
         if !self.copies.is_empty() {
@@ -395,7 +425,7 @@ impl<B: BlockStorage> Store<B> {
     /// Returns the size that the API reports for the message in a slot.
     fn accounted_size(&self, at: usize, slot: usize) -> u64 {
         let Some(segment) = self.segments.get(at) else { return 0 };
-        let (offset, length) = segment.extent(slot);
+        let Some((offset, length)) = self.index(segment).map(|index| index.extent(slot)) else { return 0 };
         if !self.options.in_memory {
             return u64::from(length);
         }
@@ -414,6 +444,9 @@ impl<B: BlockStorage> Store<B> {
         subject.count -= 1;
         if subject.count == 0 {
             self.subjects.release(id);
+        } else if subject.count == 1 {
+            let other = if subject.first == seq { subject.last } else { subject.first };
+            (subject.first, subject.last) = (other, other);
         } else if subject.first == seq {
             let first = self.next_of(id, seq);
             if let (Some(subject), Some(first)) = (self.subjects.get_mut(id), first) {
@@ -446,21 +479,22 @@ impl<B: BlockStorage> Store<B> {
         self.unwritten_tails.retain(|tail| tail.block != segment.block);
         self.pages.invalidate(segment.block);
         self.damage.broken.remove(&segment.block);
+        self.loading.unavailable.get_mut().remove(&segment.block);
         if self.options.in_memory && self.exports == 0 {
             let _ = self.blocks.remove(FileName::Block(segment.block)); // no checkpoint refers to it
             return;
         }
         self.obsolete.push((self.file_of(segment.block), self.checkpoints));
-        if segment.indexed {
+        if segment.has_file() {
             self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
     }
 
     /// Overwrites a message's content, then removes it.
     pub fn erase(&mut self, seq: u64) -> Option<SubjectId> {
-        let (at, slot) = self.locate(seq)?;
-        let segment = self.segments.get(at).filter(|segment| segment.subject(slot) != NONE)?;
-        let ((offset, length), block, end) = (segment.extent(slot), segment.block, segment.end);
+        let (at, slot) = self.locate_live(seq)?;
+        let segment = &self.segments[at];
+        let ((offset, length), block, end) = (self.index(segment)?.extent(slot), segment.block, segment.end);
         if self.has_active_block && self.tail.block == block {
             self.tail.erase(u64::from(offset), length);
         }
@@ -503,6 +537,7 @@ impl<B: BlockStorage> Store<B> {
             self.retire_segment(&segment);
         }
         self.subjects.clear();
+        self.loading.miscounted = None;
         (self.damage.corrupt, self.damage.faulted, self.copies, self.lost) = Default::default();
         self.totals = Totals { messages: 0, bytes: 0, first_seq: self.totals.last_seq + 1, ..self.totals };
         purged

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::cache::PAGE_MAX;
 use super::files::{BlockStorage, FileName};
-use super::segment::Segment;
-use super::Store;
+use super::segment::Index;
+use super::{index_file, Store};
 
 /// The range that is checked at once. It doubles while a reader moves forward without large gaps.
 const WINDOW_BYTES_MIN: u32 = 4 << 10;
@@ -66,11 +66,18 @@ impl<B: BlockStorage> Store<B> {
     fn load(&mut self, seq: u64, bytes: u32) -> Option<u64> {
         let located = self.locate(seq).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)));
         let Some((segment, slot)) = located else { return Some(seq + 1) };
-        let (offset, length) = segment.extent(slot);
+        let index_range = 0..index_file::file_bytes(segment);
+        if segment.is_evicted() && !self.blocks.prefetch(FileName::Index(segment.block), index_range) {
+            return None;
+        }
+        // An error is left to the read.
+        let Ok(index) = self.try_index(segment) else { return Some(seq + 1) };
+        let (offset, length) = index.extent(slot);
         if self.tail.get(segment.block, u64::from(offset), length as usize).is_some() {
             return Some(segment.end_seq());
         }
-        let (last, range) = window_of(segment, slot, bytes);
+        let (last, range) = window_of(&index, segment.end, slot, bytes);
+        drop(index);
         let is_loaded = match self.compressed.contains(&segment.block) {
             // Only the file's header tells where a message is.
             true => self.blocks.prefetch(FileName::Compressed(segment.block), 0..u64::from(segment.end)),
@@ -81,14 +88,14 @@ impl<B: BlockStorage> Store<B> {
 }
 
 /// Returns the last slot that starts within `bytes` of `slot`, and the part of the block from one to the other.
-fn window_of(segment: &Segment, slot: usize, bytes: u32) -> (usize, Range<u64>) {
-    let (start, _) = segment.extent(slot);
-    let later = segment.offsets.get(slot + 1..).unwrap_or(&[]);
+fn window_of(index: &Index<'_>, block_end: u32, slot: usize, bytes: u32) -> (usize, Range<u64>) {
+    let (start, _) = index.extent(slot);
+    let later = index.columns.offsets.get(slot + 1..).unwrap_or(&[]);
     let last = slot + later.partition_point(|&offset| offset < start.saturating_add(bytes));
-    let (offset, length) = segment.extent(last);
+    let (offset, length) = index.extent(last);
     // The read cache reads past the last message of a sequential reader.
     let beyond = if bytes >= READ_AHEAD_FROM_BYTES { PAGE_MAX as u32 } else { 0 };
-    let end = (offset + length).saturating_add(beyond).min(segment.end);
+    let end = (offset + length).saturating_add(beyond).min(block_end);
     // Verifying a record takes the chain value before it.
     (last, u64::from(start.saturating_sub(4))..u64::from(end))
 }

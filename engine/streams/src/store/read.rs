@@ -4,9 +4,18 @@ use std::fmt;
 
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message};
-use super::subjects::NONE;
 use super::tail::Tail;
-use super::Store;
+use super::{index_file, Store};
+
+/// Loading an index takes about as long as reading this many of its entries one by one.
+const SINGLE_READS_MAX: u32 = 32;
+
+/// Counts the reads in a row from one block whose index is evicted.
+#[derive(Debug, Default)]
+pub(super) struct SingleReads {
+    block: u64,
+    count: u32,
+}
 
 /// A message exists but cannot be read now. The store has noted it for repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,11 +37,17 @@ impl fmt::Display for Unreadable {
 
 impl std::error::Error for Unreadable {}
 
+impl From<Unreadable> for StorageError {
+    fn from(cause: Unreadable) -> Self {
+        Self::Unavailable(cause.to_string())
+    }
+}
+
 impl<B: BlockStorage> Store<B> {
     /// Reads a message. `Ok(None)` means that the stream does not have it.
     #[inline]
     pub fn message(&mut self, seq: u64) -> Result<Option<Message<'_>>, Unreadable> {
-        match self.locate(seq).filter(|&(at, slot)| self.segments[at].subject(slot) != NONE) {
+        match self.locate_live(seq) {
             Some((at, slot)) => self.read_slot(at, slot, seq).map(Some),
             None => Ok(None),
         }
@@ -44,10 +59,44 @@ impl<B: BlockStorage> Store<B> {
         self.read_slot(at, slot, seq).ok()
     }
 
+    /// Finds a record of an evicted index without loading that, unless the reader stays in the block.
+    #[cold]
+    fn find_single(&mut self, at: usize, slot: usize) -> Option<(u32, u32)> {
+        let (segment, reads) = (&self.segments[at], &mut self.single_reads);
+        let block = segment.block;
+        *reads = SingleReads { block, count: if reads.block == block { reads.count.saturating_add(1) } else { 1 } };
+        // After a miss, a lookup may have returned a message that does not match.
+        if reads.count > SINGLE_READS_MAX || self.loading.unavailable.get_mut().contains_key(&block) {
+            return None;
+        }
+        let (offset, length) = index_file::read_extent(&self.blocks, segment, slot)?;
+        let file = (block, segment.end.into(), self.compressed.contains(&block));
+        let bytes = self.pages.get(&self.blocks, file, u64::from(offset) - 4, length as usize + 4).ok()?;
+        record::verify(bytes, block).filter(|message| message.seq == segment.seq(slot)).map(|_| (offset, length))
+    }
+
+    /// Returns the offset and length of a slot's record.
+    #[inline]
+    fn find_record(&mut self, at: usize, slot: usize, seq: u64) -> Result<(u32, u32), Unreadable> {
+        if let Some(extent) = self.segments[at].is_evicted().then(|| self.find_single(at, slot)).flatten() {
+            return Ok(extent);
+        }
+        let segment = &self.segments[at];
+        let found = self.try_index(segment).map(|index| index.extent(slot));
+        found.map_err(|cause| {
+            let unreadable = Unreadable { seq, ..cause };
+            if segment.is_live(slot) && !self.damage.corrupt.contains(seq) && !self.copies.contains_key(&seq) {
+                self.damage.on_read_failed(&unreadable, segment.block);
+            }
+            unreadable
+        })
+    }
+
     #[inline]
     fn read_slot(&mut self, at: usize, slot: usize, seq: u64) -> Result<Message<'_>, Unreadable> {
+        let (offset, length) = self.find_record(at, slot, seq)?;
         let segment = &self.segments[at];
-        let ((offset, length), block) = (segment.extent(slot), segment.block);
+        let block = segment.block;
         let (start, length) = (u64::from(offset), length as usize);
         let mut tails = std::iter::once(&self.tail).chain(&self.unwritten_tails);
         let in_memory = tails
@@ -71,7 +120,7 @@ impl<B: BlockStorage> Store<B> {
             _ => None,
         };
         let unreadable = Unreadable { seq, system_error };
-        if segment.subject(slot) != NONE {
+        if segment.is_live(slot) {
             self.damage.on_read_failed(&unreadable, block);
         }
         Err(unreadable)
@@ -97,7 +146,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns a message that was pinned or has just been stored. `None` means that it does not exist or is lost.
     pub(crate) fn pinned(&mut self, seq: u64) -> Option<Message<'_>> {
-        self.subject_of(seq).filter(|_| !self.damage.is_given_up(seq))?;
+        (self.contains(seq) && !self.damage.is_given_up(seq)).then_some(())?;
         if self.pin(seq).is_err() {
             self.has_missed_read = true;
         }

@@ -34,7 +34,8 @@ impl Lost {
     }
 
     pub(super) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        if rest.u8() == Some(Self::VERSION) {
+        if let Some(lost) = rest.0.strip_prefix(&[Self::VERSION]) {
+            *rest = Reader(lost);
             self.bytes = rest.u64()?;
             self.seqs.add_all(&SeqSet::read(rest)?);
         }
@@ -89,7 +90,9 @@ impl<B: BlockStorage> Store<B> {
         let seq = message.seq;
         let is_wanted = self.damage.corrupt.contains(seq) || self.damage.faulted.contains(seq);
         let Some((at, slot)) = self.locate(seq).filter(|_| is_wanted) else { return Ok(()) };
-        let (record, (_, length)) = (record::encode(message), self.segments[at].extent(slot));
+        // Only the index tells whether the copy is this replica's message.
+        let Ok((_, length)) = self.try_index(&self.segments[at]).map(|index| index.extent(slot)) else { return Ok(()) };
+        let record = record::encode(message);
         let subject = self.subject_name_of(seq);
         if subject != Some(UNKNOWN_SUBJECT) && (subject != Some(message.subject) || record.len() != length as usize) {
             return Err(CopyMismatch);
@@ -140,9 +143,11 @@ impl<B: BlockStorage> Store<B> {
         if copied.is_empty() && !(missing.is_empty() && self.damage.broken.contains(&block)) {
             return Ok(None);
         }
-        let seqs: Vec<u64> = copied.iter().map(|one| one.seq).collect();
-        self.index_copies(&seqs)?;
-        let (file, bytes) = (self.file_of(block), self.patch(block, image.bytes, &seqs));
+        let seqs = self.index_copies(copied.iter().map(|one| one.seq).collect())?;
+        if seqs.is_empty() && !copied.is_empty() {
+            return Ok(None);
+        }
+        let (file, bytes) = (self.file_of(block), self.patch(block, image.bytes, &seqs)?);
         match file {
             FileName::Compressed(_) => self.blocks.replace(file, &compress_block(&bytes))?,
             _ => self.blocks.replace(file, &bytes)?,
@@ -179,26 +184,38 @@ impl<B: BlockStorage> Store<B> {
         self.position_of(block).map(|at| self.examine(at)).transpose()
     }
 
-    /// Fills in the subject and the place of those copies whose index entry was damaged too.
-    fn index_copies(&mut self, seqs: &[u64]) -> Result<(), StorageError> {
-        let Some(unknown) = self.subjects.find(UNKNOWN_SUBJECT) else { return Ok(()) };
-        let mut result = Ok(());
-        for &seq in seqs {
+    /// Fills in the subject and the place of those copies whose index entry was damaged too, and returns the copies that
+    /// have a place. A copy waits while the message before it has none, because it could take the room for that one.
+    fn index_copies(&mut self, mut seqs: Vec<u64>) -> Result<Vec<u64>, StorageError> {
+        let Some(unknown) = self.subjects.find(UNKNOWN_SUBJECT) else { return Ok(seqs) };
+        let (mut result, mut has_filled) = (Ok(()), false);
+        let mut waiting = SeqSet::default();
+        for &seq in &seqs {
             let Some((at, slot)) = self.locate(seq).filter(|_| self.subject_of(seq) == Some(unknown)) else { continue };
+            let segment = &self.segments[at];
+            let mut earlier = (0..slot).rev().filter(|&slot| segment.is_live(slot)).map(|slot| segment.seq(slot));
+            if earlier.find(|&seq| !self.is_given_up(seq)).is_some_and(|seq| self.subject_of(seq) == Some(unknown)) {
+                waiting.insert(seq);
+                continue;
+            }
             let Some(record) = self.copies.get(&seq) else { continue };
             let Some(message) = record::read(record) else { continue };
-            if self.segments[at].fill_slot(slot, self.subjects.intern(message.subject), record.len() as u32) {
-                self.totals.bytes += record.len() as u64;
-            } else {
-                result = Err(StorageError::Failed(format!("the copy of message {seq} does not fit into its block")));
+            match self.segments[at].fill_slot(slot, self.subjects.intern(message.subject), record.len() as u32) {
+                true => has_filled = true,
+                false => {
+                    result = Err(StorageError::Failed(format!("the copy of message {seq} does not fit into its block")))
+                }
             }
         }
-        self.rebuild_subject_links();
-        result
+        if has_filled {
+            self.recount()?;
+        }
+        seqs.retain(|&seq| !waiting.contains(seq));
+        result.map(|()| seqs)
     }
 
     /// Puts the copies of `seqs` into the content of their block, and chains all intact records anew.
-    fn patch(&self, block: u64, mut bytes: Vec<u8>, seqs: &[u64]) -> Vec<u8> {
+    fn patch(&self, block: u64, mut bytes: Vec<u8>, seqs: &[u64]) -> Result<Vec<u8>, StorageError> {
         // An earlier checkpoint may need records that have been removed since.
         let (mut records, mut at) = (BTreeMap::new(), BLOCK_HEADER_BYTES);
         while let Some((start, _)) = record::search(&bytes, block, at, 1..self.totals.last_seq + 1) {
@@ -208,7 +225,8 @@ impl<B: BlockStorage> Store<B> {
         for seq in seqs {
             let Some((at, slot)) = self.locate(*seq) else { continue };
             let Some(message) = self.copies.get(seq).and_then(|record| record::read(record)) else { continue };
-            let (mut record, start) = (Vec::new(), self.segments[at].extent(slot).0 as usize);
+            let index = self.try_index(&self.segments[at])?;
+            let (mut record, start) = (Vec::new(), index.extent(slot).0 as usize);
             record::push(&mut record, block, &mut 0, message);
             let end = start + record.len();
             let Some(place) = bytes.get_mut(start..end) else { continue };
@@ -220,6 +238,6 @@ impl<B: BlockStorage> Store<B> {
         }
         bytes[..BLOCK_HEADER_BYTES].copy_from_slice(&record::block_header(block).0);
         records.into_iter().for_each(|(start, end)| record::rechain(&mut bytes[start - 4..end]));
-        bytes
+        Ok(bytes)
     }
 }

@@ -142,6 +142,16 @@ impl Subjects {
         self.list.get_mut(id as usize)
     }
 
+    /// Replaces what is known about a subject's messages, and releases it if it has none.
+    pub(super) fn set_totals(&mut self, id: SubjectId, first: u64, last: u64, count: u64) {
+        if let Some(subject) = self.get_mut(id) {
+            (subject.first, subject.last, subject.count) = (first, last, count);
+        }
+        if count == 0 {
+            self.release(id);
+        }
+    }
+
     /// Removes a subject that has no messages left. Its ID still resolves until it is reused.
     pub(super) fn release(&mut self, id: SubjectId) {
         let Some(subject) = self.list.get(id as usize) else { return };

@@ -1,6 +1,7 @@
 //! Store tests, including a comparison with a map-based model.
 
 mod background;
+mod eviction;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +58,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 fn options(in_memory: bool) -> StoreOptions {
-    StoreOptions { in_memory, block_bytes: 700, seed: 1 }
+    StoreOptions { in_memory, block_bytes: 700, seed: 1, keeps_indexes: false }
 }
 
 fn pick(model: &Model, number: u16) -> Option<u64> {
@@ -116,9 +117,10 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
         let want = model.messages.iter().find(|(_, stored)| stored.time_ns >= time_ns).map(|(&seq, _)| seq);
         assert_eq!(store.seq_at(time_ns), Ok(want), "at {time_ns}");
     }
-    let missing: u64 = store.gaps().iter().map(|(from, to)| to - from + 1).sum();
-    let span = if model.messages.is_empty() { 0 } else { totals.last_seq + 1 - totals.first_seq };
-    assert_eq!(missing, span - totals.messages);
+    let deleted: Vec<u64> =
+        (totals.first_seq..=totals.last_seq).filter(|seq| !model.messages.contains_key(seq)).collect();
+    assert_eq!(store.deleted().collect::<Vec<_>>(), deleted);
+    assert_eq!(store.take_miss(), None);
 }
 
 fn headers_of(stored: &ModelMessage) -> &'static [u8] {
@@ -192,6 +194,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
             }
         }
         assert_eq!(store.check_invariants(), Ok(()), "after {step:?}");
+        store.evict_indexes();
     }
     check(&mut store, &model);
     assert!(in_memory || store.checkpoint(b"").is_ok());
@@ -208,6 +211,18 @@ proptest! {
         } else {
             run(&steps, false, compress, Disk(MemoryBlocks::default()));
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    #[test]
+    fn store_with_a_small_cache_matches_map_model(mut steps in steps(), cache_bytes in 0..400_usize, compress: bool) {
+        // Enough messages for a checkpoint with summaries.
+        let start = (0..120).map(|n| Step::Append { subject: n % 2 + n / 30, size: 9, headers: false });
+        steps.splice(..0, start.chain([Step::Checkpoint]));
+        run(&steps, false, compress, eviction::CachedDisk::new(cache_bytes));
     }
 }
 

@@ -63,6 +63,7 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.finish_expiry(out)?;
         self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
+        self.contents.store().check_no_miss()?;
         self.log.set_applied(index);
         self.log.end_entry(self.contents.store());
         self.contents.store_mut().reclaim_memory();

@@ -1,4 +1,7 @@
 //! Committed entries that wait because one of them needs a message that cannot be read.
+//!
+//! An entry cannot know beforehand which indexes it needs. If it lacks one, its output is discarded and the stream's state
+//! is invalid, until the caller has opened the stream anew and replayed the log.
 
 use std::collections::VecDeque;
 
@@ -6,7 +9,7 @@ use super::apply::Cursor;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::Effects;
-use crate::store::{BlockStorage, SeqSet, Store, Unreadable};
+use crate::store::{BlockStorage, SeqSet, StorageError, Store, Unreadable};
 
 /// The entries that are committed but not applied. Empty unless the stream is stalled.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ pub(super) struct Backlog {
     losses: Vec<Loss>,
     /// Entries are applied without the messages that cannot be read.
     passes_unreadable: bool,
+    /// The first entry went on without an index.
+    must_reopen: bool,
 }
 
 impl Backlog {
@@ -36,6 +41,9 @@ impl Backlog {
     /// The declaration of a loss follows the entry that waits for the message, so it takes effect early. That is safe
     /// only if no replica had applied that entry, with the message.
     fn dispensable(&self, index: u64, seq: u64, store: &Store<impl BlockStorage>) -> Option<SeqSet> {
+        if self.must_reopen || store.is_given_up(seq) {
+            return None;
+        }
         if self.passes_unreadable {
             let mut seqs = store.unreadable();
             seqs.insert(seq);
@@ -53,7 +61,7 @@ impl<B: BlockStorage> Stream<B> {
         self.leader.set_record_backlog(false);
         if self.backlog.entries.is_empty() {
             let mut cursor = Cursor::default();
-            let Err(cause) = self.apply_from(index, data, &mut cursor, out) else { return };
+            let Err(cause) = self.apply_or_discard(index, data, &mut cursor, out) else { return };
             (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
         }
         let losses = self.backlog.losses.len();
@@ -63,11 +71,53 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
+    #[inline]
+    fn apply_or_discard(
+        &mut self,
+        index: u64,
+        data: &[u8],
+        cursor: &mut Cursor,
+        out: &mut Effects,
+    ) -> Result<(), Unreadable> {
+        if let Some(cause) = self.backlog.cause.as_ref().filter(|_| self.backlog.must_reopen) {
+            return Err(cause.clone());
+        }
+        // A reader's miss has changed nothing.
+        self.store_mut().take_miss();
+        let mark = out.mark();
+        let applied = self.apply_from(index, data, cursor, out);
+        let Some(cause) = self.store_mut().take_miss() else { return applied };
+        out.discard_after(mark);
+        self.backlog.must_reopen = true;
+        Err(cause)
+    }
+
+    /// Returns whether an entry went on without an index, so that the stream must be opened anew.
+    #[inline]
+    pub fn must_reopen(&self) -> bool {
+        self.backlog.must_reopen
+    }
+
+    /// Returns the last entry that was passed to [`Stream::apply`], even if it still waits.
+    pub fn last_committed(&self) -> u64 {
+        self.backlog.entries.back().map_or(self.applied(), |(index, _)| *index)
+    }
+
+    /// Reads all indexes and rebuilds the damaged ones, so that no later entry lacks one because of damage.
+    pub fn examine_indexes(&mut self) -> Result<(), StorageError> {
+        self.store_mut().recount()
+    }
+
+    /// Takes the descriptions of the indexes that were rebuilt since the last call.
+    pub fn take_index_findings(&mut self) -> Vec<String> {
+        self.store_mut().take_index_findings()
+    }
+
     /// Applies as many of the waiting entries as it can.
     pub(crate) fn resume(&mut self, out: &mut Effects) {
         while let Some((index, data)) = self.backlog.entries.pop_front() {
             let mut cursor = std::mem::take(&mut self.backlog.cursor);
-            while let Err(cause) = self.apply_from(index, &data, &mut cursor, out) {
+            while let Err(cause) = self.apply_or_discard(index, &data, &mut cursor, out) {
                 let Some(seqs) = self.backlog.dispensable(index, cause.seq, self.contents.store()) else {
                     (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
                     return self.backlog.entries.push_front((index, data));
@@ -86,6 +136,8 @@ impl<B: BlockStorage> Stream<B> {
     /// since it may then differ from the other replicas.
     pub fn pass_unreadable(&mut self) {
         self.backlog.passes_unreadable = true;
+        // After an error of the operating system the stream is stalled, and reports that.
+        let _examined = self.examine_indexes();
         let unreadable = self.contents.store().corrupt().clone();
         self.contents.store_mut().give_up(&unreadable);
         self.resume(&mut Effects::default());

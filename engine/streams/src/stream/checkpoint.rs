@@ -17,6 +17,7 @@ use crate::store::{BlockStorage, Export, StorageError, Store, StoreOptions};
 
 const BLOCK_BYTES_MAX: u32 = 8 << 20;
 const BLOCK_BYTES_MIN: i64 = 64 << 10;
+const BUCKET_HISTORY_MAX: i64 = 64;
 /// Precedes the version from format 2 on. Format 1 starts with a log index, which never has this value.
 const VERSION_MARKER: [u8; 8] = [0xff; 8];
 
@@ -63,7 +64,12 @@ fn store_options(config: &StreamConfig, setup: &StreamSetup) -> StoreOptions {
     };
     let quarter = if config.max_bytes > 0 { config.max_bytes / 4 } else { i64::from(limit) };
     let block_bytes = quarter.clamp(BLOCK_BYTES_MIN, i64::from(limit)) as u32;
-    StoreOptions { in_memory: setup.in_memory, block_bytes, seed: setup.seed }
+    StoreOptions { in_memory: setup.in_memory, block_bytes, seed: setup.seed, keeps_indexes: keeps_indexes(config) }
+}
+
+/// Each update of a bucket removes a message from an arbitrary block, and its subjects bound the size of its indexes.
+pub(super) fn keeps_indexes(config: &StreamConfig) -> bool {
+    (1..=BUCKET_HISTORY_MAX).contains(&config.max_msgs_per_subject)
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -96,6 +102,7 @@ impl<B: BlockStorage> Stream<B> {
                 stream
                     .restore(&mut Reader(&extra))
                     .ok_or_else(|| OpenError::Corrupt("the stream checkpoint is malformed".into()))?;
+                stream.contents.finish_restore()?;
                 stream.late_ttls.start(stream.env.config(), &stream.contents, super::late_ttls::AFTER_OPEN_NS);
             }
             None => {
@@ -141,7 +148,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// A stalled stream may be in the middle of an entry.
     fn check_not_stalled(&self) -> Result<(), StorageError> {
-        self.stall().map_or(Ok(()), |cause| Err(StorageError::Unavailable(cause.to_string())))
+        self.stall().map_or(Ok(()), |cause| Err(cause.into()))
     }
 
     /// Returns the part of a checkpoint that is not the store's.

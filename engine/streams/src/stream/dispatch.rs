@@ -126,10 +126,15 @@ impl<B: BlockStorage> Stream<B> {
         self.sourcing.reject(message, error, now_ns, &mut self.env.context(out));
     }
 
+    #[inline]
+    fn may_deliver(&self) -> bool {
+        self.leader.may_deliver() && !self.must_reopen()
+    }
+
     /// Delivers available messages. Call once per iteration, after input is handled and entries are applied, unless the
     /// receivers are backed up. Each consumer has a byte budget; [`Stream::next_due_ns`] reports remaining work.
     pub fn deliver(&mut self, now_ns: i64, out: &mut Effects) {
-        if self.env.is_leader() && self.leader.may_deliver() {
+        if self.env.is_leader() && self.may_deliver() {
             let ctx = &mut self.env.context(out);
             let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
             consumers.deliver(&mut ctx);
@@ -164,7 +169,7 @@ impl<B: BlockStorage> Stream<B> {
         if !self.env.is_leader() {
             return retry;
         }
-        if self.contents.consumers().is_busy() && self.leader.may_deliver() {
+        if self.contents.consumers().is_busy() && self.may_deliver() {
             return Some(i64::MIN);
         }
         let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);

@@ -62,7 +62,7 @@ impl LateTtls {
             self.removals.first().filter(|(due_ns, _)| *due_ns <= now_ns && remove.len() < REMOVALS_MAX)
         {
             self.removals.pop_first();
-            if contents.store().size_of(seq).is_some() {
+            if contents.store().contains(seq) {
                 self.removals.insert((now_ns + RETRY_NS, seq));
                 remove.push([seq, seq]);
             }

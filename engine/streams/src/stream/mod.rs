@@ -10,6 +10,7 @@
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
 //! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled stream start to lead.
+//! - Replace the stream as [`crate::repair::Action::Reopen`] describes.
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
 //!   [`Stream::tick`] retries the write.
 //! - Pass an entry that Raft refuses to [`Stream::reject_entry`], and drop unproposed records on losing leadership.
@@ -152,6 +153,11 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store_mut()
     }
 
+    /// Tries again to load the indexes that were unavailable.
+    pub(crate) fn retry_indexes(&mut self) {
+        self.contents.retry_indexes();
+    }
+
     /// Verifies a range of the messages from `from` on, and returns where the next one starts if there is any. What
     /// it finds shows in [`Stream::needs_repair`].
     pub fn verify(&mut self, from: u64) -> Option<u64> {
@@ -200,5 +206,6 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.configure(config);
         self.publisher.configure(config, &self.env.setup().domain);
         self.sourcing.configure(config);
+        self.contents.store_mut().keep_indexes(checkpoint::keeps_indexes(config));
     }
 }

@@ -81,6 +81,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Number of router processes. They share the client port."""
     pending_bytes_max: int = 0
     """Limit on the total size of outbound buffers; 0 means a quarter of the machine's memory."""
+    index_cache_bytes: int = 0
+    """Limit on the loaded indexes of file streams; 0 means a thirty-second of the machine's memory, up to 64 MiB."""
     engine_threads: int = 0
     """Engine threads per router; 0 means two, or one on a single-CPU machine."""
     data_dir: str = ""

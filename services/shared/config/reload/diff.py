@@ -247,6 +247,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("StreamMaxBufferedMsgs", lambda options: str(_jetstream(options).max_buffered_messages)),
     ("fleet routers", lambda options: str(options.fleet.routers)),
     ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
+    ("fleet index_cache_bytes", lambda options: str(options.fleet.index_cache_bytes)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
     ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
     ("fleet account_server", _account_server),

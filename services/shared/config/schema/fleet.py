@@ -44,10 +44,10 @@ def _account_names(entry: Entry) -> frozenset[str]:
     return frozenset(map(str, names))
 
 
-def _pending_bytes_max(entry: Entry) -> int:
+def _size_or_automatic(entry: Entry) -> int:
     size = integer(entry)
     if size < 0:
-        raise entry.error(f"pending_bytes_max must be a size such as 2GB, or 0 for automatic, got {size}")
+        raise entry.error(f"{entry.key} must be a size such as 2GB, or 0 for automatic, got {size}")
     return size
 
 
@@ -104,7 +104,8 @@ _LINK_RULES: Final = table(
 )
 _RULES: Final = table(
     ("routers", "routers", _routers),
-    ("pending_bytes_max", "pending_bytes_max", _pending_bytes_max),
+    ("pending_bytes_max", "pending_bytes_max", _size_or_automatic),
+    ("index_cache_bytes", "index_cache_bytes", _size_or_automatic),
     ("engine_threads", "engine_threads", _engine_threads),
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),

@@ -130,3 +130,53 @@ fn replica_is_rebuilt_if_its_peers_do_not_answer_repair_requests() {
         );
     }
 }
+
+/// Has `m-1.` to `m-3.` in a block whose index is evicted on every node.
+fn with_evicted_index(count: u32, config: &str) -> Cluster {
+    let (mut cluster, _) = Cluster::with_blocks(count, config);
+    cluster.leader(GROUP);
+    for node in 1..=count {
+        cluster.checkpoint(node);
+        cluster.worker(node).index_cache.set_limit(0);
+        cluster.wait_for("the eviction", |cluster| cluster.worker(node).index_cache.used_bytes() == 0);
+    }
+    cluster
+}
+
+const LIMITED: &str = r#"{"name":"S","subjects":["a"],"max_msgs":3}"#;
+
+#[test]
+fn entry_that_cannot_read_an_index_is_applied_again() {
+    let mut cluster = with_evicted_index(1, LIMITED);
+    // Opening a symbolic link to itself fails with an error of the operating system.
+    let paths = [cluster.block_path(1), cluster.block_path(1).with_extension("idx")];
+    for path in &paths {
+        fs::rename(path, path.with_extension(format!("{}-aside", path.extension().unwrap().display()))).unwrap();
+        std::os::unix::fs::symlink(path, path).unwrap();
+    }
+    cluster.sent.clear();
+    cluster.client_send(1, InboundKind::Publish, "a", b"m-4.");
+    cluster.wait_for("the error", |cluster| cluster.has_incident(1, IncidentKind::DamageFound));
+    assert!(cluster.sent.is_empty() && cluster.worker(1).replicas.get(GROUP).unwrap().stream().must_reopen());
+    for path in &paths {
+        fs::rename(path.with_extension(format!("{}-aside", path.extension().unwrap().display())), path).unwrap();
+    }
+    cluster.wait_for("the replay", |cluster| !cluster.worker(1).replicas.get(GROUP).unwrap().stream().needs_repair());
+    let state = cluster.worker(1).replicas.state(GROUP).unwrap();
+    assert_eq!((state.messages, state.first_seq, state.last_seq), (3, 2, 4));
+    cluster.wait_for("the leader", |cluster| cluster.worker(1).replicas.get(GROUP).unwrap().is_leader());
+    cluster.publish(1, b"m-5.");
+}
+
+#[test]
+fn follower_whose_evicted_index_and_block_are_damaged_equals_the_leader_again() {
+    let mut cluster = with_evicted_index(3, LIMITED);
+    let leader = cluster.leader(GROUP);
+    let follower = leader % 3 + 1;
+    cluster.flip(follower, "m-2.");
+    fs::write(cluster.block_path(follower).with_extension("idx"), [7; 28]).unwrap();
+    cluster.publish(1, b"m-4.");
+    cluster.wait_for("the repair", |cluster| cluster.has_incident(follower, IncidentKind::Repaired));
+    cluster.wait_for("equal replicas", |cluster| cluster.hash(follower) == cluster.hash(leader));
+    assert!(!cluster.has_incident(follower, IncidentKind::Quarantined) && cluster.messages(follower) == 3);
+}

@@ -87,6 +87,11 @@ pub struct Node {
     incoming: FaultyBlocks,
 }
 
+/// Half of all starts run with an index cache that has no room.
+fn evicts_indexes(setup: &StreamSetup) -> bool {
+    setup.seed.is_multiple_of(2)
+}
+
 impl Node {
     /// Starts a process on the given files.
     pub fn start(
@@ -111,6 +116,7 @@ impl Node {
             payload_bytes_max: 1 << 20,
             ..StreamSetup::default()
         };
+        blocks.set_evicting(evicts_indexes(&setup));
         let (stream, report) =
             Stream::open(setup, scenario.config.clone(), blocks.clone()).map_err(|error| error.to_string())?;
         raft.start(GROUP, report.applied, now_ns);
@@ -192,6 +198,7 @@ impl Node {
         self.handle_ready(ready, now_ns, clients)?;
         self.answer_gets(now_ns, clients);
         self.deliver(now_ns, clients)?;
+        self.stream.store().evict_indexes();
         self.check_invariants().map(|()| packets)
     }
 
@@ -340,7 +347,28 @@ impl Node {
         Ok(())
     }
 
+    /// Opens the stream anew and replays its log. After a read error, the old stream stays.
+    pub(super) fn reopen(&mut self, now_ns: u64) {
+        let opened = Stream::open(self.stream.setup().clone(), self.scenario.config.clone(), self.blocks.clone());
+        let Ok((mut stream, report)) = opened else { return };
+        if stream.examine_indexes().is_err() {
+            return;
+        }
+        let last = self.stream.last_committed();
+        let _complete = self.raft.replay(GROUP, report.applied, |index, data| {
+            if index <= last {
+                stream.apply(index, data, &mut Effects::default());
+            }
+        });
+        if stream.last_committed() >= last {
+            (self.stream, self.entry, self.is_leader) = (stream, None, false);
+            self.outgoing.clear();
+            self.raft.step_down(GROUP, now_ns);
+        }
+    }
+
     fn replace_files(&mut self, blocks: FaultyBlocks) -> Result<(), String> {
+        blocks.set_evicting(evicts_indexes(self.stream.setup()));
         let opened = Stream::open(self.stream.setup().clone(), self.scenario.config.clone(), blocks.clone());
         (self.stream, _) = opened.map_err(|error| format!("the new files do not open: {error}"))?;
         (self.blocks, self.entry, self.repair, self.is_leader) = (blocks, None, None, false);

@@ -57,6 +57,7 @@ impl Node {
                 }
                 Action::HandOver(node) => self.transfer_leadership(node, now_ns),
                 Action::Found(_) => {}
+                Action::Reopen => self.reopen(now_ns),
                 Action::Repaired(block) => clients.outcome.repaired += block.messages as usize,
                 Action::Lost(seqs) => seqs.iter().try_for_each(|seq| clients.history.on_lost(seq))?,
             }
