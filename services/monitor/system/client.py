@@ -6,15 +6,15 @@ from the router and is not cached.
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final, Protocol
 
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
-from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler
+from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler, repeat_once
 from services.monitor.system.raw_json import join_object, split_object
 from services.monitor.system.shapes import Shape, list_of, or_empty, record, text
 from services.shared.process.role_plan import Identity
@@ -151,26 +151,13 @@ class ServerQueryClient:
         try:
             subject = f"$SYS.REQ.SERVER.{target.id}.{request_name}"
             is_local_health = request_name == "HEALTHZ" and target == self.local
-            request = self._request_repeatedly if is_local_health else self._link.request
-            payload = await request(subject, json.dumps(body).encode(), timeout_s=timeout_s)
+            request = partial(self._link.request, subject, json.dumps(body).encode(), timeout_s=timeout_s)
+            payload = await (repeat_once(request, after_s=HEALTH_REPEAT_S) if is_local_health else request())
         except (LinkLostError, LinkTimeoutError) as error:
             is_jetstream_down = isinstance(error, NoRespondersError) and request_name in STREAM_ENDPOINTS
             reason = "JetStream is not available" if is_jetstream_down else str(error)
             return ServerReply(server=target, error=reason, code=UNAVAILABLE)
         return parse_reply(payload, target, shape)
-
-    async def _request_repeatedly(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
-        """Return the first outcome of a request and of its repetition. The first request may just be slow."""
-        attempts = [asyncio.create_task(self._link.request(subject, body, timeout_s=timeout_s))]
-        try:
-            done, _ = await asyncio.wait(attempts, timeout=HEALTH_REPEAT_S)
-            if not done:
-                attempts.append(asyncio.create_task(self._link.request(subject, body, timeout_s=timeout_s)))
-                done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
-            return done.pop().result()
-        finally:
-            for attempt in attempts:
-                attempt.cancel()
 
     async def _query_all(
         self, request_name: str, body: Mapping[str, Any], servers: list[ServerRef], shape: Shape | None

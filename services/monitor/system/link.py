@@ -182,3 +182,17 @@ class Link:
                 writer.write(b"PONG\r\n")
             case _:
                 return
+
+
+async def repeat_once(request: Callable[[], Awaitable[bytes]], *, after_s: float) -> bytes:
+    """Repeat a request that is still unanswered after `after_s`, and return the first outcome of either attempt."""
+    attempts = [asyncio.ensure_future(request())]
+    try:
+        done, _ = await asyncio.wait(attempts, timeout=after_s)
+        if not done:
+            attempts.append(asyncio.ensure_future(request()))
+            done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
