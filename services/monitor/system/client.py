@@ -28,7 +28,7 @@ LOCAL_TIMEOUT_S: Final = 10.0
 REMOTE_TIMEOUT_S: Final = 3.0
 """Timeout for remote servers. It is short because a server that was just killed may still be listed."""
 HEALTH_REPEAT_S: Final = 2.0
-"""A local health request is repeated after this time, because a jetstream_node that restarts has dropped it."""
+"""A local health request is repeated after this time, because a jetstream_node that restarts may have dropped it."""
 
 ACCOUNT_STATISTICS: Final = "ACCSTATZ"
 """Statistics for all accounts on a server. This request has no per-server subject, so it is always broadcast."""

@@ -187,6 +187,8 @@ impl<B: BlockStorage> Store<B> {
         for at in (0..self.segments.len()).rev() {
             if let Err(cause) = self.recover_index(at) {
                 self.loading.miscounted = Some(cause.clone());
+                // The caller has changed the sizes of some messages.
+                self.sum_bytes();
                 return Err(cause.into());
             }
             counted.resize(self.subjects.as_slice().len(), Counted::default());
