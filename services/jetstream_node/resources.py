@@ -31,11 +31,14 @@ from services.shared.engine.limits import engine_limits
 from services.shared.engine.native import ForwardingEngine, StreamWorker
 from services.shared.engine.operations import SetMetaId
 from services.shared.files.atomic_write import CorruptFileError
+from services.shared.process.resource_limits import cpu_limit
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
 
 DEFAULT_LIMIT_FRACTION: Final = 0.75
 """Fraction of memory and disk that streams may use if no limit is configured."""
+AUTOMATIC_WORKERS_MAX: Final = 8
+"""With more stream workers, the thread that owns the WAL is the limit (ADR-0054)."""
 
 
 class NodeResources(Struct, frozen=True, kw_only=True):
@@ -113,6 +116,7 @@ def open_resources(
         raft_prefix=cluster_subjects(options, node_file).raft_prefix,
         backlog_bytes_max=settings.max_buffered_bytes or memory_budget.backlog,
         backlog_messages_max=settings.max_buffered_messages or None,
+        workers=options.fleet.stream_workers or min(max(cpu_limit() // 2, 1), AUTOMATIC_WORKERS_MAX),
         keys=keys.for_engine(),
     )
     worker.operate(SetMetaId(node_file.meta_id))

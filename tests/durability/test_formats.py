@@ -10,7 +10,7 @@ from services.shared.files.atomic_write import read_checksummed
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.operated import ACCOUNTS, OperatedCluster
-from tests.durability.write_stores import STORES, archive_path, stores
+from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
 from tests.kit.servers import ServerKind, expect_start_failure
 from tests.kit.tools import Tool
@@ -36,6 +36,10 @@ async def test_store_opens(fleet, version, name):
         assert (await js.publish("ORDERS.new"))["seq"] == 22
         for check, place in product(CHECKS if version >= 2 else (), PLACES):
             await check(js, place)
+        if version >= 4 and not jetstream:
+            await js.create_consumer("LARGE", "reader")
+            await js.pull("LARGE", "reader", len(LARGE_PAYLOADS))
+            assert [(await js.next_delivery()).payload for _ in LARGE_PAYLOADS] == LARGE_PAYLOADS
     assert "quarantine" not in fleet.logs() and "failed authentication" not in fleet.logs()
 
 

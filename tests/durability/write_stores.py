@@ -28,6 +28,17 @@ def archive_path(version):
     return Path(__file__).parent / f"stores/format-{version}.tar.xz"
 
 
+LARGE_PAYLOADS = [b"%08d" % number * 65_536 for number in range(16)]
+
+
+async def write_payload_file(js, folder):
+    """Leave `LARGE_PAYLOADS` at the end of a stream, and in a payload file. That needs 2 MiB to arrive during one write."""
+    await js.create_stream("LARGE", max_msgs=len(LARGE_PAYLOADS))
+    while not any(folder.rglob("*.payloads")):
+        for _ in [await js.send("LARGE.new", payload) for payload in LARGE_PAYLOADS]:
+            assert "error" not in (await js.client.expect_message()).json()
+
+
 async def write_streams(fleet, count, jetstream, options, version):
     """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
     cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
@@ -44,6 +55,8 @@ async def write_streams(fleet, count, jetstream, options, version):
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=2, no_erase=True)
         if version >= 2:
             await write_state(js, "WAL", count)
+        if version >= 4 and not jetstream:
+            await write_payload_file(js, fleet.folder)
 
 
 def write_resolver(fleet, options):

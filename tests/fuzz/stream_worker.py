@@ -38,6 +38,7 @@ class LocalStreams:
             raft_prefix="raft",
             backlog_bytes_max=None,
             backlog_messages_max=None,
+            workers=1,
             keys=[],
         )
         self._request_ids = itertools.count(1)

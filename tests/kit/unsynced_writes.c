@@ -31,6 +31,7 @@ static int (*real_fallocate)(int, off_t, off_t);
 static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
 static int (*real_rename)(const char *, const char *);
+static int (*real_linkat)(int, const char *, int, const char *, int);
 static int (*real_mkdir)(const char *, mode_t);
 
 __attribute__((constructor)) static void init(void) {
@@ -46,6 +47,7 @@ __attribute__((constructor)) static void init(void) {
     real_fsync = dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = dlsym(RTLD_NEXT, "fdatasync");
     real_rename = dlsym(RTLD_NEXT, "rename");
+    real_linkat = dlsym(RTLD_NEXT, "linkat");
     real_mkdir = dlsym(RTLD_NEXT, "mkdir");
 }
 
@@ -122,6 +124,13 @@ static const char *split_path(const char *path, ino_t *dir_inode) {
     return name;
 }
 
+static void save_new_name(const char *path) {
+    char line[4096];
+    ino_t dir_inode;
+    const char *name = split_path(path, &dir_inode);
+    append_undo(dir_inode, "names", line, snprintf(line, sizeof line, "made\t%s\n", name));
+}
+
 static int tracked_open(const char *path, int flags, mode_t mode) {
     struct stat st;
     if (!(flags & (O_CREAT | O_TRUNC)) || !is_watched_path(path)) return real_open(path, flags, mode);
@@ -132,12 +141,7 @@ static int tracked_open(const char *path, int flags, mode_t mode) {
         discard_undo(st.st_ino); /* the inode was reused or the file truncated */
         save_range(fd, &st, 0, 0);
     }
-    if (fd >= 0 && is_new) {
-        char line[4096];
-        ino_t dir_inode;
-        const char *name = split_path(path, &dir_inode);
-        append_undo(dir_inode, "names", line, snprintf(line, sizeof line, "made\t%s\n", name));
-    }
+    if (fd >= 0 && is_new) save_new_name(path);
     pthread_mutex_unlock(&undo_lock);
     errno = error;
     return fd;
@@ -213,6 +217,16 @@ int rename(const char *from, const char *to) {
         append_undo(to_dir, "names", line,
              snprintf(line, sizeof line, "renamed\t%llu\t%s\t%s\t%s\n", (unsigned long long)from_dir, from_name,
                       to_name, backup_name));
+    pthread_mutex_unlock(&undo_lock);
+    errno = error;
+    return failed;
+}
+
+int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
+    if (!is_watched_path(to)) return real_linkat(from_dir, from, to_dir, to, flags);
+    pthread_mutex_lock(&undo_lock);
+    int failed = real_linkat(from_dir, from, to_dir, to, flags), error = errno;
+    if (!failed) save_new_name(to);
     pthread_mutex_unlock(&undo_lock);
     errno = error;
     return failed;

@@ -1,6 +1,7 @@
 //! The stream worker as a Python object.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use natsfleet_core::engine::Engine;
 use natsfleet_jetstream::storage::encryption::Keys;
 use natsfleet_jetstream::{NodeConfig, Streams};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::convert::{In, Out};
@@ -53,7 +55,7 @@ impl StreamWorker {
     ///
     /// `node` is this node's ID in its Raft groups. The backlog is what waits to be stored. New files use the last key.
     #[new]
-    #[pyo3(signature = (engine, *, directory, sync_interval_ns, node, system_account, raft_prefix, backlog_bytes_max, backlog_messages_max, keys))]
+    #[pyo3(signature = (engine, *, directory, sync_interval_ns, node, system_account, raft_prefix, backlog_bytes_max, backlog_messages_max, workers, keys))]
     #[expect(clippy::too_many_arguments, reason = "Python passes them by name")]
     fn new(
         py: Python<'_>,
@@ -65,6 +67,7 @@ impl StreamWorker {
         raft_prefix: String,
         backlog_bytes_max: Option<usize>,
         backlog_messages_max: Option<usize>,
+        workers: usize,
         keys: In<Vec<DataKey>>,
     ) -> PyResult<Self> {
         let config = NodeConfig {
@@ -74,6 +77,7 @@ impl StreamWorker {
             system_account,
             raft_prefix,
             pending_max: (backlog_bytes_max, backlog_messages_max),
+            workers: NonZeroUsize::new(workers).ok_or_else(|| PyValueError::new_err("workers must be at least 1"))?,
             keys: Keys::from_parts(keys.0)?,
         };
         let streams = Streams::start(engine.borrow(py).forwarder(), &config)?;

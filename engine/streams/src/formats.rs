@@ -1,5 +1,7 @@
 //! Magic numbers and format versions of stored files (`docs/formats.md`).
 
+use std::fmt;
+
 /// The version of a stream's entries and checkpoints. It also selects the rules by which an entry is applied, so that
 /// a replay, and a replica on an older release, reach the same state as the leader that proposed the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -7,8 +9,8 @@
 pub enum Format {
     /// Written until the operator finalizes the upgrade.
     V1 = 1,
-    /// Adds schedules, dead letters and further replicated consumer state. Stored format 3 changes only encryption, and
-    /// uses this version too.
+    /// Adds schedules, dead letters and further replicated consumer state. Stored formats 3 and 4 change only files, and
+    /// use this version too.
     V2 = 2,
 }
 
@@ -19,6 +21,32 @@ impl Format {
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
         [Self::V1, Self::V2].into_iter().find(|&format| format as u8 == version)
+    }
+}
+
+/// The first stored format whose WAL may have payload files. Entries and checkpoints keep their version.
+pub const PAYLOAD_FILES_FORMAT: u8 = 4;
+
+/// Identifies a payload file, which holds large payloads for the records of one WAL segment (ADR-0053).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PayloadFileName {
+    /// The segment whose records refer to the file.
+    pub segment: u64,
+    /// Distinguishes the files of one segment.
+    pub number: u32,
+}
+
+impl fmt::Display for PayloadFileName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016}-{}.payloads", self.segment, self.number)
+    }
+}
+
+impl PayloadFileName {
+    /// Returns `None` if `text` is not the name of a payload file.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (segment, number) = text.strip_suffix(".payloads")?.split_once('-')?;
+        Some(Self { segment: segment.parse().ok()?, number: number.parse().ok()? })
     }
 }
 

@@ -356,6 +356,7 @@ class StreamWorker:
         raft_prefix: str,
         backlog_bytes_max: int | None,
         backlog_messages_max: int | None,
+        workers: int,
         keys: Sequence[DataKey],
     ) -> StreamWorker:
         """Opens the WAL in `directory`, starts the thread and attaches it to `engine`.

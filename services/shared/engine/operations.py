@@ -240,7 +240,7 @@ class SetMetaId(Operation[None], frozen=True):
 
 
 class SetFormat(Operation[None], frozen=True):
-    """Sets the stored format in which leaders propose entries."""
+    """Sets the stored format, which decides how leaders propose entries and whether the WAL may write payload files."""
 
     version: int
 

@@ -1,7 +1,8 @@
-"""File descriptor and memory limits of this process."""
+"""File descriptor, memory and CPU limits of this process."""
 
 from __future__ import annotations
 
+import math
 import os
 import resource
 from collections.abc import Iterator
@@ -21,7 +22,10 @@ def raise_descriptor_limit() -> None:
 
 def memory_bytes(root: str = "") -> int:
     """Return the minimum of physical memory, cgroup limits and `GOMEMLIMIT`."""
-    limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *_cgroup_limits(root)]
+    limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    for cgroup in _cgroups(root, "memory"):
+        if (text := _read(f"{cgroup}/memory.max") or _read(f"{cgroup}/memory.limit_in_bytes")).isdigit():
+            limits.append(int(text))
     go_limit = os.environ.get("GOMEMLIMIT", "")
     unit = go_limit.lstrip("0123456789")
     if unit != go_limit and unit in _GO_UNITS:
@@ -29,16 +33,27 @@ def memory_bytes(root: str = "") -> int:
     return min(limit for limit in limits if limit > 0)
 
 
-def _cgroup_limits(root: str) -> Iterator[int]:
+def cpu_limit(root: str = "") -> int:
+    """Return the minimum of the usable cores and the cgroup quotas, which are rounded up."""
+    limits = [len(os.sched_getaffinity(0))]
+    for cgroup in _cgroups(root, "cpu"):
+        text = (
+            _read(f"{cgroup}/cpu.max")
+            or f"{_read(f'{cgroup}/cpu.cfs_quota_us')} {_read(f'{cgroup}/cpu.cfs_period_us')}"
+        )
+        quota, _, period = text.partition(" ")
+        if quota.isdigit() and period.isdigit() and int(period):
+            limits.append(math.ceil(int(quota) / int(period)))
+    return max(min(limits), 1)
+
+
+def _cgroups(root: str, controller: str) -> Iterator[str]:
+    """Yield the directories of this process's cgroup and of its ancestors, in version 1 and 2."""
     for line in _read(f"{root}/proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
-        if controllers and "memory" not in controllers.split(","):
-            continue
-        mount, name = ("/memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
-        parts = path.split("/")
-        for depth in range(len(parts)):
-            if (text := _read(f"{root}/sys/fs/cgroup{mount}{'/'.join(parts[: depth + 1])}/{name}")).isdigit():
-                yield int(text)
+        if not controllers or controller in controllers.split(","):
+            mount, parts = f"/{controller}" if controllers else "", path.split("/")
+            yield from (f"{root}/sys/fs/cgroup{mount}{'/'.join(parts[: depth + 1])}" for depth in range(len(parts)))
 
 
 def _read(path: str) -> str:

@@ -97,7 +97,7 @@ pub enum Operation {
         meta_id: u64,
     },
 
-    /// Sets the stored format in which leaders propose entries.
+    /// Sets the stored format, which decides how leaders propose entries and whether the WAL may write payload files.
     SetFormat {
         version: u8,
     },

@@ -125,7 +125,7 @@ impl Checkpoints {
         self.queued.extend(groups);
     }
 
-    /// Accounts for an applied entry of `bytes` bytes and checkpoints the stream if due.
+    /// Accounts for `bytes` of applied entries, and checkpoints the stream if due.
     pub(crate) fn on_applied(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
         let Some(replica) = replicas.get_mut(group) else { return };
         let logged_bytes = replica.record_logged(bytes);

@@ -15,7 +15,9 @@ const MIB: u64 = 1 << 20;
 const STREAM_BYTES: u64 = 64 << 10;
 /// Measurement interval while the thread is awake or a failure lasts.
 const MEASURE_NS: u64 = 100_000_000;
-/// A message is written to the WAL and to a block.
+/// Payload files are written only with this much space left, because a segment does not reserve theirs.
+const AMPLE_BYTES: u64 = 256 * MIB;
+/// A message may be written to the WAL and to a block.
 const WRITE_AMPLIFICATION: u64 = 2;
 
 /// The latest disk space measurement.
@@ -43,6 +45,11 @@ impl DiskSpace {
 
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Returns whether the disk is far from full.
+    pub(crate) fn is_ample(&self) -> bool {
+        self.credit >= AMPLE_BYTES
     }
 
     /// Reserves space for `bytes` of messages. Returns false if the disk is full.

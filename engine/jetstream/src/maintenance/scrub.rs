@@ -16,6 +16,7 @@ use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::{Incident, IncidentKind};
 use crate::replicas::table::Replicas;
+use crate::replicas::tasks::Apply;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
 use crate::storage::wal::Raft;
@@ -231,12 +232,12 @@ impl Scrubber {
         false
     }
 
-    /// Reports any digest that the applied entry produced, and schedules a scan if the entry changed the stream.
-    pub(crate) fn on_applied(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
+    /// Reports the digests that applied entries produced, and schedules a scan if the entries changed the stream.
+    pub(crate) fn on_applied(&mut self, raft: &Raft, replicas: &mut Replicas, applied: &Apply) {
+        let group = applied.group;
         let Some(stream) = replicas.get(group).map(|replica| replica.stream()) else { return };
-        let digest = stream.last_scan().filter(|digest| digest.entry == stream.applied());
         let earliest_ns = self.clock.elapsed_ns() + stream.total_consumers() as u64 * DELAY_PER_CONSUMER_NS;
-        if let Some(digest) = digest {
+        for digest in &applied.digests {
             if let Some(scan) = self.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
                 scan.next = digest.next;
                 if !digest.is_last {
@@ -252,7 +253,7 @@ impl Scrubber {
                 _ => self.check_digest(raft, replicas, raft.peer_id().node, report),
             }
         }
-        if bytes != REQUEST_ENTRY_BYTES {
+        if applied.entries.iter().any(|entry| entry.data.len() != REQUEST_ENTRY_BYTES) {
             self.enqueue(group, earliest_ns + DELAY_NS);
         }
     }

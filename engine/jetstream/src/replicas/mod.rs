@@ -1,6 +1,7 @@
 //! This node's stream replicas, and the path of their entries into the log.
 
 mod batch_quota;
+pub(crate) mod block_planner;
 pub(crate) mod buffer_pool;
 pub(crate) mod direct_gets;
 pub(crate) mod led_usage;
@@ -9,3 +10,5 @@ pub(crate) mod proposer;
 pub(crate) mod quotas;
 pub(crate) mod replica;
 pub(crate) mod table;
+pub(crate) mod tasks;
+mod workers;

@@ -13,6 +13,7 @@ use crate::exchange::events::{unavailable, EventQueue};
 use crate::exchange::Exchange;
 use crate::replicas::replica::{Replica, Sealed};
 use crate::replicas::table::Replicas;
+use crate::replicas::tasks::Entry;
 use crate::storage::wal::Raft;
 
 /// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
@@ -29,8 +30,6 @@ pub(crate) struct Proposer {
     /// Streams whose open entry holds the consumer records of a rejected one, and when they are proposed again.
     rejected: BTreeSet<u32>,
     retry_due_ns: u64,
-    /// Group, index and data of the entries of unreplicated memory streams, which bypass the WAL.
-    memory_entries: Vec<(u32, u64, Vec<u8>)>,
     uncommitted_bytes_max: usize,
     /// The format at which the cluster was finalized.
     format: Format,
@@ -45,7 +44,6 @@ impl Proposer {
             backlogged: BTreeSet::new(),
             rejected: BTreeSet::new(),
             retry_due_ns: 0,
-            memory_entries: Vec::new(),
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             format: Format::V1,
             exchange,
@@ -99,7 +97,9 @@ impl Proposer {
     pub(crate) fn propose(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
         match replicas.get_mut(group).and_then(|replica| replica.seal_entry(self.format)) {
             Some(Sealed::Queued) => self.propose_queued(raft, replicas, group),
-            Some(Sealed::InMemory { index, data }) => self.memory_entries.push((group, index, data)),
+            Some(Sealed::InMemory { index, data }) => {
+                replicas.queue_entry(group, Entry { index, data: Arc::new(data) })
+            }
             None => {}
         }
     }
@@ -156,10 +156,9 @@ impl Proposer {
     }
 
     /// Applies the entries of unreplicated memory streams.
-    pub(crate) fn apply_memory_entries(&mut self, replicas: &mut Replicas) {
-        for (group, index, data) in std::mem::take(&mut self.memory_entries) {
-            replicas.apply(group, index, &data);
-            replicas.recycle_buffer(data);
+    pub(crate) fn apply_memory_entries(&self, replicas: &mut Replicas) {
+        for applied in replicas.apply_queued() {
+            replicas.recycle_buffers(applied.entries);
         }
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Replica {
     released_to: u64,
     /// The stream's next timer, as scheduled in `Replicas::timers`.
     due: Option<i64>,
+    /// The size of the last delivery pass that sent anything.
+    delivered_bytes: usize,
 }
 
 impl Replica {
@@ -53,6 +55,7 @@ impl Replica {
             is_stopped: false,
             has_used_reserve: false,
             due: None,
+            delivered_bytes: 0,
         }
     }
 
@@ -94,6 +97,19 @@ impl Replica {
         self.queued.clear();
         self.entry = None;
         self.take_pending_commands()
+    }
+
+    pub(super) fn deliver(&mut self, now_ns: i64, effects: &mut Effects) {
+        let start = effects.outgoing.len();
+        self.stream.deliver(now_ns, effects);
+        if effects.outgoing.len() > start {
+            self.delivered_bytes = effects.outgoing.len() - start;
+        }
+    }
+
+    /// Estimates the size of the next delivery pass.
+    pub(super) fn expected_delivery_bytes(&self) -> usize {
+        self.delivered_bytes * usize::from(self.stream.has_ready_consumers())
     }
 
     pub(super) fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, effects: &mut Effects) {

@@ -1,10 +1,11 @@
 //! The table of open streams.
 //!
 //! All streams write to one `Effects` buffer. The table processes it after each call into a stream, which keeps quotas,
-//! timers and pending work in step with the streams and keeps output in order.
+//! timers and pending work in step with the streams and keeps output in order. The effects of a stream that
+//! another [worker](super::workers) was lent are added to the buffer when the stream returns.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input;
@@ -27,6 +28,8 @@ use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::memory_budget::MemoryBudget;
 use crate::replicas::quotas::Quotas;
 use crate::replicas::replica::Replica;
+use crate::replicas::tasks::{Apply, Deliver, Entry};
+use crate::replicas::workers::{Loan, Share, Task, Workers};
 use crate::storage::block_files::StreamFiles;
 use crate::storage::wal::Raft;
 
@@ -35,8 +38,13 @@ const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {
-    by_group: HashMap<u32, Replica>,
+    by_group: HashMap<u32, Box<Replica>>,
+    workers: Workers,
+    /// The entries for the next `apply_queued`.
+    unapplied: BTreeMap<u32, Vec<Entry>>,
     effects: Effects,
+    /// Buffers of outgoing messages that precede those in `effects`.
+    earlier_output: Vec<Vec<u8>>,
     quotas: Quotas,
     memory: MemoryBudget,
     /// The request that waits for the next change in `quotas`.
@@ -74,10 +82,13 @@ pub(super) fn to_message<'a>(record: &stream_input::Record<'a>, tag: u32) -> Inb
 }
 
 impl Replicas {
-    pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(workers: usize, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             by_group: HashMap::new(),
+            workers: Workers::new(workers),
+            unapplied: BTreeMap::new(),
             effects: Effects::default(),
+            earlier_output: Vec::new(),
             quotas: Quotas::default(),
             memory: MemoryBudget::default(),
             usage_request: None,
@@ -97,11 +108,11 @@ impl Replicas {
     }
 
     pub(crate) fn get(&self, group: u32) -> Option<&Replica> {
-        self.by_group.get(&group)
+        self.by_group.get(&group).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, group: u32) -> Option<&mut Replica> {
-        self.by_group.get_mut(&group)
+        self.by_group.get_mut(&group).map(Box::as_mut)
     }
 
     pub(crate) fn contains(&self, group: u32) -> bool {
@@ -109,16 +120,16 @@ impl Replicas {
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (u32, &Replica)> {
-        self.by_group.iter().map(|(group, replica)| (*group, replica))
+        self.by_group.iter().map(|(group, replica)| (*group, replica.as_ref()))
     }
 
     pub(crate) fn insert(&mut self, group: u32, replica: Replica) {
-        self.by_group.insert(group, replica);
+        self.by_group.insert(group, Box::new(replica));
     }
 
     /// Takes a replica out of the table. Its usage counts against the quotas until `remove`.
     pub(crate) fn take(&mut self, group: u32) -> Option<Replica> {
-        self.by_group.remove(&group)
+        self.by_group.remove(&group).map(|replica| *replica)
     }
 
     /// Closes a stream, releases its quota and fails its pending commands.
@@ -284,9 +295,10 @@ impl Replicas {
         });
     }
 
-    /// Returns the buffer of an applied entry to the pool.
-    pub(crate) fn recycle_buffer(&mut self, entry: Vec<u8>) {
-        self.buffer_pool.recycle(entry);
+    /// Returns the buffers of applied entries to the pool.
+    pub(crate) fn recycle_buffers(&mut self, entries: Vec<Entry>) {
+        let buffers = entries.into_iter().filter_map(|entry| Arc::into_inner(entry.data));
+        buffers.for_each(|buffer| self.buffer_pool.recycle(buffer));
     }
 
     pub(crate) fn reject_sourced(&mut self, group: u32, batch: &[u8], error: &ApiError) {
@@ -305,11 +317,46 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn apply(&mut self, group: u32, index: u64, data: &[u8]) {
-        if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.stream().applied() < index) {
-            replica.stream_mut().apply(index, data, &mut self.effects);
-            self.process_effects(group);
+    /// Adds a stream's next entry to those that `apply_queued` applies.
+    pub(crate) fn queue_entry(&mut self, group: u32, entry: Entry) {
+        self.unapplied.entry(group).or_default().push(entry);
+    }
+
+    /// Applies the queued entries, and returns them by stream.
+    pub(crate) fn apply_queued(&mut self) -> Vec<Apply> {
+        let queued = std::mem::take(&mut self.unapplied).into_iter();
+        self.run(queued.map(|(group, entries)| Apply { group, entries, digests: Vec::new() }).collect())
+    }
+
+    /// Runs tasks on different streams, in parallel if that is faster, and processes their effects. Returns the tasks of
+    /// the streams that are open.
+    fn run<T: Task>(&mut self, mut tasks: Vec<T>) -> Vec<T> {
+        let mut started = Vec::new();
+        for (thread, tasks) in self.workers.split_off(&mut tasks) {
+            let loans = tasks.into_iter().filter_map(|task| {
+                let effects = Effects { queued_bytes: self.effects.queued_bytes, ..Effects::default() };
+                Some(Loan { replica: self.by_group.remove(&task.group())?, task, effects })
+            });
+            started.push(self.workers.start(thread, Share { loans: loans.collect(), outgoing: Vec::new() }));
         }
+        tasks.retain_mut(|task| {
+            let Some(replica) = self.by_group.get_mut(&task.group()) else { return false };
+            task.run(replica, &mut self.effects);
+            self.process_effects(task.group());
+            true
+        });
+        for Share { loans, outgoing } in started.into_iter().map(|share| share.wait()) {
+            if !outgoing.is_empty() {
+                self.earlier_output.push(std::mem::replace(&mut self.effects.outgoing, outgoing));
+            }
+            for Loan { task, replica, effects } in loans {
+                self.by_group.insert(task.group(), replica);
+                self.effects.add_all_but_outgoing(effects);
+                self.process_effects(task.group());
+                tasks.push(task);
+            }
+        }
+        tasks
     }
 
     /// Proposes a command to a stream that this node leads. The response is sent on commit.
@@ -435,16 +482,18 @@ impl Replicas {
             self.touched.extend((!is_unchanged).then_some(group));
             is_unchanged
         });
+        let mut tasks = Vec::new();
         for group in std::mem::take(&mut self.touched) {
-            if let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) {
+            let Some(replica) = self.by_group.get_mut(&group) else { continue };
+            if replica.is_leader() {
                 let is_isolated = replica.stream().visible_consumers() > 0 && raft.is_isolated(group, now_ns);
                 self.isolated.extend(is_isolated.then_some(group));
                 replica.stream_mut().set_isolated(is_isolated);
-                replica.stream_mut().deliver(self.now_ns, &mut self.effects);
             }
-            self.process_effects(group);
-            self.touched.remove(&group);
+            tasks.push(Deliver { group, now_ns: self.now_ns, expected_bytes: replica.expected_delivery_bytes() });
         }
+        self.run(tasks);
+        self.touched.clear();
     }
 
     /// Schedules delivery for all streams after congestion ends.
@@ -472,7 +521,9 @@ impl Replicas {
     /// Passes outgoing messages to the forwarding thread and wakes the control plane for its events.
     pub(crate) fn flush_outgoing(&mut self, exchange: &Exchange) {
         if !self.effects.outgoing.is_empty() {
-            let messages = std::mem::replace(&mut self.effects.outgoing, exchange.take_buffer());
+            self.earlier_output.push(std::mem::replace(&mut self.effects.outgoing, exchange.take_buffer()));
+        }
+        for messages in self.earlier_output.drain(..).filter(|messages| !messages.is_empty()) {
             if exchange.push_outgoing(messages) {
                 exchange.wake_forwarder();
             }

@@ -36,6 +36,14 @@ struct Writing {
     ended: Condvar,
 }
 
+/// Starts writing a range to the disk without waiting for it. Errors are left to the later fsync.
+pub(super) fn start_writeback(file: &File, range: Range<u64>) {
+    if let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) {
+        // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
+    }
+}
+
 impl Default for Background {
     fn default() -> Self {
         Self {
@@ -69,19 +77,14 @@ impl Background {
 
     /// Starts writing a range to the disk, so that a later fsync does not occupy it with many megabytes at once.
     pub(super) fn start_writeback(&self, path: PathBuf, range: Range<u64>) {
-        let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) else {
-            return;
-        };
         if self.writebacks.load(Ordering::Relaxed) >= WRITEBACKS_MAX {
             return;
         }
         let writebacks = Arc::clone(&self.writebacks);
         writebacks.fetch_add(1, Ordering::Relaxed);
         self.writeback.spawn(move || {
-            // Errors are left to the later fsync.
             if let Ok(file) = File::open(path) {
-                // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
-                unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
+                start_writeback(&file, range);
             }
             writebacks.fetch_sub(1, Ordering::Relaxed);
         });

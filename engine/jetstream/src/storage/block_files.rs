@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 
+use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, StorageError};
 
 use super::background::Background;
@@ -16,6 +17,7 @@ use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::file_cache::{FileCache, FileKey};
 use super::page_cache::{self, Loads};
+use super::wal_files::WAL_DIRECTORY;
 use natsfleet_driver::sys::lock;
 
 const DIRECTORY_MODE: u32 = 0o700;
@@ -55,7 +57,8 @@ pub(crate) struct BlockFiles {
     number: u64,
     is_writable: bool,
     presence: Presence,
-    /// Erased ranges of authenticated files. They are written by the next `sync`, because that takes a journal.
+    /// Erased ranges that the next `sync` writes, because that takes a journal in an authenticated file, and a copy of a
+    /// file that has another name.
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
     /// Yields the checkpoint that is being written in the background.
     checkpoint: Option<Receiver<CheckpointWrites>>,
@@ -81,6 +84,11 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
 /// Creates a directory and its parents with mode 0700.
 pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
+}
+
+/// Returns whether a file has a second name, as a payload file of the WAL or in quarantine. That one must not change.
+fn is_shared(file: &EncryptedFile) -> io::Result<bool> {
+    Ok(file.file().metadata()?.nlink() > 1)
 }
 
 /// Returns the group ID with which the name of a stream's directory starts, also in staging and in quarantine.
@@ -219,6 +227,22 @@ impl BlockFiles {
         }
     }
 
+    /// Durably zeroes the erased ranges of a file that is not authenticated.
+    fn write_erased(&self, name: FileName, ranges: &[Range<u64>]) -> Result<(), StorageError> {
+        let copy = self.with_file(name, false, |file| {
+            if !is_shared(file)? {
+                ranges.iter().try_for_each(|range| file.zero_range(range.start, (range.end - range.start) as usize))?;
+                return file.file().sync_data().map(|()| None);
+            }
+            let mut bytes = vec![0; file.length()? as usize];
+            file.salvage(0, &mut bytes).map(|_| Some(bytes))
+        })?;
+        let Some(mut bytes) = copy else { return Ok(()) };
+        self.hide_erased(name, 0, &mut bytes);
+        self.close_cached(name);
+        self.replace_file(name, &bytes, false).map_err(|error| to_storage_error(&error))
+    }
+
     /// Returns the files that are plaintext or under an earlier key, and removes temporary files left by a crash.
     pub(crate) fn files_to_rewrite(&self) -> io::Result<Vec<FileName>> {
         let mut names = Vec::new();
@@ -263,9 +287,11 @@ impl Drop for BlockFiles {
 impl BlockStorage for BlockFiles {
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.create_if_missing()?;
-        let has_data = |file: &mut EncryptedFile| Ok(file.file().metadata()?.len() > 0);
-        if offset == 0 && self.keys.is_authenticated() && self.with_file(name, true, has_data)? {
-            // A new header makes the old content unreadable, which must not happen before the new one is durable.
+        // A new header makes authenticated content unreadable, which must not happen before the new one is durable.
+        let must_stay = |file: &mut EncryptedFile| {
+            Ok(self.keys.is_authenticated() && file.file().metadata()?.len() > 0 || is_shared(file)?)
+        };
+        if offset == 0 && self.with_file(name, true, must_stay)? {
             return self.replace(name, bytes);
         }
         let written = self.with_file(name, true, |file| {
@@ -279,6 +305,15 @@ impl BlockStorage for BlockFiles {
             self.background().start_writeback(self.directory.join(name.to_string()), start..end);
         }
         Ok(())
+    }
+
+    /// Makes a hard link. Some file systems have none, and the WAL may be on another one.
+    fn adopt(&mut self, name: FileName, payloads: PayloadFileName) -> bool {
+        let store = self.directory.ancestors().nth(2).filter(|_| !self.keys.is_enabled());
+        let Some(source) = store.map(|store| store.join(WAL_DIRECTORY).join(payloads.to_string())) else {
+            return false;
+        };
+        self.create_if_missing().is_ok() && fs::hard_link(source, self.directory.join(name.to_string())).is_ok()
     }
 
     fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
@@ -328,7 +363,7 @@ impl BlockStorage for BlockFiles {
     }
 
     fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
-        if !self.with_file(name, false, |file| Ok(file.is_authenticated()))? {
+        if !self.with_file(name, false, |file| Ok(file.is_authenticated() || is_shared(file)?))? {
             return self.with_file(name, false, |file| file.zero_range(offset, bytes));
         }
         self.erased.entry(name).or_default().push(offset..offset + bytes as u64);
@@ -336,10 +371,13 @@ impl BlockStorage for BlockFiles {
     }
 
     fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
-        self.with_file(name, false, |file| match self.erased.get(&name) {
-            Some(ranges) => erase_journal::erase(&self.directory, name, file, ranges),
-            None => file.file().sync_data(),
-        })?;
+        match self.erased.get(&name) {
+            Some(ranges) if self.with_file(name, false, |file| Ok(file.is_authenticated()))? => {
+                self.with_file(name, false, |file| erase_journal::erase(&self.directory, name, file, ranges))?
+            }
+            Some(ranges) => self.write_erased(name, ranges)?,
+            None => self.with_file(name, false, |file| file.file().sync_data())?,
+        }
         self.erased.remove(&name);
         sync_directory(&self.directory).map_err(|error| to_storage_error(&error))
     }
@@ -383,7 +421,7 @@ impl BlockStorage for BlockFiles {
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         if self.erased.remove(&name).is_some() {
-            self.with_file(name, false, EncryptedFile::destroy)?;
+            self.with_file(name, false, |file| if file.is_authenticated() { file.destroy() } else { Ok(()) })?;
         }
         self.close_cached(name);
         match fs::remove_file(self.directory.join(name.to_string())) {
@@ -440,6 +478,13 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.write(name, offset, bytes),
             Self::Disk(files) => files.write(name, offset, bytes),
+        }
+    }
+
+    fn adopt(&mut self, name: FileName, payloads: PayloadFileName) -> bool {
+        match self {
+            Self::Memory(files) => files.adopt(name, payloads),
+            Self::Disk(files) => files.adopt(name, payloads),
         }
     }
 

@@ -23,8 +23,14 @@ pub(crate) struct StreamDirs {
     streams: PathBuf,
     quarantine: PathBuf,
     keys: Keys,
-    open: Arc<Mutex<FileCache>>,
+    /// One for each stream worker.
+    caches: Vec<Arc<Mutex<FileCache>>>,
     manifest: SharedManifest,
+}
+
+/// Returns which of `workers` stream workers a group belongs to. Groups have consecutive IDs.
+pub(crate) fn worker_of(group: u32, workers: usize) -> usize {
+    group as usize % workers
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
@@ -35,18 +41,23 @@ fn remove(directory: &Path) -> io::Result<()> {
 }
 
 impl StreamDirs {
-    pub(crate) fn new(directory: &Path, keys: Keys, manifest: SharedManifest) -> Self {
+    pub(crate) fn new(directory: &Path, keys: Keys, manifest: SharedManifest, workers: usize) -> Self {
+        let whole = FileCache::default();
         Self {
             streams: directory.join("streams"),
             quarantine: directory.join("quarantine"),
             keys,
-            open: Arc::default(),
+            caches: (0..workers).map(|_| Arc::new(Mutex::new(whole.part(workers)))).collect(),
             manifest,
         }
     }
 
     pub(crate) fn index_cache(&self) -> IndexCache {
-        lock(&self.open).index_cache()
+        lock(self.cache(0)).index_cache()
+    }
+
+    fn cache(&self, group: u32) -> &Arc<Mutex<FileCache>> {
+        &self.caches[worker_of(group, self.caches.len())]
     }
 
     fn path(&self, group: u32) -> PathBuf {
@@ -129,7 +140,7 @@ impl StreamDirs {
     pub(crate) fn open_existing(&self, group: u32) -> io::Result<Vec<BlockFiles>> {
         let existing =
             [self.path(group), self.former(group), self.incoming(group)].into_iter().filter(|path| path.is_dir());
-        existing.map(|path| BlockFiles::open(path, self.keys.clone(), &self.open)).collect()
+        existing.map(|path| BlockFiles::open(path, self.keys.clone(), self.cache(group))).collect()
     }
 
     /// Removes a partly received snapshot.
@@ -146,7 +157,7 @@ impl StreamDirs {
         }
         remove(&former)?;
         remove(&self.incoming(group))?;
-        BlockFiles::open(current, self.keys.clone(), &self.open)
+        BlockFiles::open(current, self.keys.clone(), self.cache(group))
     }
 
     /// Opens the directory of a stream that is not open. If there is none, the stream's first write creates it. Call
@@ -156,9 +167,9 @@ impl StreamDirs {
         if self.former(group).try_exists()? || self.incoming(group).try_exists()? {
             self.open(group)
         } else if current.try_exists()? {
-            BlockFiles::attach(current, self.keys.clone(), &self.open)
+            BlockFiles::attach(current, self.keys.clone(), self.cache(group))
         } else {
-            Ok(BlockFiles::open_missing(current, self.keys.clone(), &self.open))
+            Ok(BlockFiles::open_missing(current, self.keys.clone(), self.cache(group)))
         }
     }
 
@@ -179,7 +190,7 @@ impl StreamDirs {
     /// Creates an empty staging directory.
     pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
         remove(&self.incoming(group))?;
-        BlockFiles::open(self.incoming(group), self.keys.clone(), &self.open)
+        BlockFiles::open(self.incoming(group), self.keys.clone(), self.cache(group))
     }
 
     /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace` or `rollback_replace`.
@@ -191,7 +202,7 @@ impl StreamDirs {
             fs::rename(&current, &former)?;
         }
         fs::rename(self.incoming(group), &current).inspect_err(|_| drop(fs::rename(&former, &current)))?;
-        BlockFiles::open(current, self.keys.clone(), &self.open)
+        BlockFiles::open(current, self.keys.clone(), self.cache(group))
     }
 
     /// Removes the old files.
@@ -271,7 +282,7 @@ mod tests {
     fn setup(name: &str) -> (TempDir, StreamDirs) {
         let directory = std::env::temp_dir().join(format!("stream-dirs-{name}-{}", std::process::id()));
         let manifest = Arc::new(Mutex::new(Manifest::read(&directory).unwrap()));
-        let dirs = StreamDirs::new(&directory, Keys::default(), manifest);
+        let dirs = StreamDirs::new(&directory, Keys::default(), manifest, 1);
         dirs.open(7).unwrap().write(FileName::State(0), 0, b"old").unwrap();
         dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
         (TempDir(directory), dirs)

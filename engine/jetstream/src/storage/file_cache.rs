@@ -1,4 +1,4 @@
-//! A node-wide cache of open files, so that the descriptor limit does not bound the number of streams.
+//! A stream worker's cache of open files, so that the descriptor limit does not bound the number of streams.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use super::encryption::EncryptedFile;
 /// The limit on loaded indexes until the control plane sets one, and in the offline tools.
 const INDEX_CACHE_BYTES: usize = 64 << 20;
 const CAPACITY_MAX: u64 = 4096;
-/// The cache takes at most this fraction of the descriptor limit.
+/// All caches together take at most this fraction of the descriptor limit.
 const LIMIT_DIVISOR: u64 = 4;
 
 /// A directory ID and a file name.
@@ -51,6 +51,12 @@ impl Default for FileCache {
 }
 
 impl FileCache {
+    /// Returns one of `count` caches that divide this one's capacity, and share its threads and its limit on indexes.
+    pub(super) fn part(&self, count: usize) -> Self {
+        let (capacity, background, indexes) = ((self.capacity / count).max(2), self.background(), self.index_cache());
+        Self { files: BTreeMap::new(), capacity, clock: 0, background, indexes }
+    }
+
     /// Returns a unique, increasing ID.
     pub(crate) fn next_id(&mut self) -> u64 {
         self.clock += 1;

@@ -15,6 +15,6 @@ mod page_cache;
 pub(crate) mod reserve;
 pub(crate) mod stall;
 pub(crate) mod stamp;
-mod task_pool;
+pub(crate) mod task_pool;
 pub(crate) mod wal;
 pub mod wal_files;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use natsfleet_streams::api::{Query, QueryReply};
 use natsfleet_streams::entry;
+use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
 use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, MemoryBlocks, StorageError, Unreadable};
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
@@ -18,7 +19,7 @@ use super::checkpoint_files;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::manifest::Manifest;
 use super::wal::{describe_corruption, META};
-use super::wal_files::{list_segments, segment_path};
+use super::wal_files::{list_segments, read_payloads, segment_path, WAL_DIRECTORY};
 
 /// WAL segments; every change is discarded.
 struct ReadOnlyWal {
@@ -42,6 +43,10 @@ impl ReadOnlyWal {
 impl WalFiles for ReadOnlyWal {
     fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
         self.with_segment(segment, |content| content.salvage(offset, into))
+    }
+
+    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, into: &mut [u8]) -> Result<(), FileError> {
+        read_payloads(&self.directory, name, offset, into).map_err(|error| FileError::Other(error.to_string()))
     }
 
     fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
@@ -141,7 +146,8 @@ impl OfflineStore {
     /// Reads the WAL of the node with ID `node`.
     pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
         let mut manifest = Manifest::read(directory)?;
-        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone(), extent: manifest.extent() };
+        let log =
+            ReadOnlyWal { directory: directory.join(WAL_DIRECTORY), keys: keys.clone(), extent: manifest.extent() };
         let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
         let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
         let notices = raft.take_notices();

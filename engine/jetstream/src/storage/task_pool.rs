@@ -1,4 +1,4 @@
-//! Threads for file operations that the stream worker must not wait for.
+//! Threads that take work from the stream worker.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,7 +23,7 @@ struct Shared {
 }
 
 /// Starts tasks in order. Threads are started on demand, and exit when the pool is dropped. Callers bound the queue.
-pub(super) struct TaskPool {
+pub(crate) struct TaskPool {
     name: &'static str,
     threads_max: usize,
     nice: i32,
@@ -37,7 +37,7 @@ impl fmt::Debug for TaskPool {
 }
 
 impl TaskPool {
-    pub(super) fn new(name: &'static str, threads_max: usize) -> Self {
+    pub(crate) fn new(name: &'static str, threads_max: usize) -> Self {
         Self { name, threads_max, nice: 0, shared: Arc::default() }
     }
 
@@ -48,7 +48,7 @@ impl TaskPool {
     }
 
     /// Queues a task. If the system allows no thread at all, the task runs on the caller's.
-    pub(super) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
         let mut queue = lock(&self.shared.queue);
         if queue.idle <= queue.tasks.len() && queue.threads < self.threads_max {
             let (shared, nice) = (Arc::clone(&self.shared), self.nice);

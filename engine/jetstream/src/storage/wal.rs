@@ -46,7 +46,8 @@ pub(crate) fn describe_corruption(notice: &Notice) -> Option<String> {
             format!("WAL segment {segment} is missing ({})", FileId::Segment(*segment))
         }
         Notice::Corrupt { segment, from, to } => {
-            format!("WAL segment {segment} is damaged from offset {from} to {to} ({})", FileId::Segment(*segment))
+            let file = FileId::Segment(*segment);
+            format!("WAL segment {segment} is damaged from offset {from} to {to} ({file}), or in a payload file")
         }
         Notice::TornWrite { segment, from } => {
             format!("WAL segment {segment} ends with an unacknowledged partial write at offset {from}")

@@ -9,6 +9,7 @@
 mod damage;
 mod offload;
 mod output;
+mod payloads;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -21,11 +22,14 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use natsfleet_streams::wal::{FileError, SegmentChange, WalExtent, WalFiles};
+use natsfleet_streams::formats::PayloadFileName;
+use natsfleet_streams::wal::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
 
 use self::damage::Watch;
 use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
+pub(super) use self::payloads::read_payloads;
+use self::payloads::Payloads;
 use self::thread::WalThread;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::latency::Histogram;
@@ -33,6 +37,8 @@ use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
 use natsfleet_driver::sys::lock;
 
+/// The name of the WAL's directory within a store.
+pub(crate) const WAL_DIRECTORY: &str = "log";
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// Maximum number of old segments kept for reuse.
@@ -69,6 +75,7 @@ pub struct WalDir {
     keys: Keys,
     open: BTreeMap<u64, Segment>,
     spares: Vec<(PathBuf, u64)>,
+    payloads: Payloads,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
     writes_through: bool,
@@ -124,6 +131,7 @@ impl WalDir {
             keys,
             open: BTreeMap::new(),
             spares,
+            payloads: Payloads::default(),
             recycles: true,
             writes_through: false,
             output: None,
@@ -186,7 +194,7 @@ impl WalDir {
         self.spares.drain(..).for_each(|(spare, _)| drop(fs::remove_file(spare)));
     }
 
-    /// Returns the disk usage of segments and spares.
+    /// Returns the disk usage of segments and spares. Payload files usually share their space with blocks.
     pub(crate) fn bytes(&self) -> u64 {
         self.open.values().map(|segment| segment.bytes).chain(self.spares.iter().map(|(_, bytes)| *bytes)).sum()
     }
@@ -296,7 +304,7 @@ impl WalDir {
         if self.segment(segment)?.is_unused {
             self.activate(segment)?;
         }
-        self.average_write_bytes = (self.average_write_bytes * (AVERAGE_WRITES - 1) + bytes) / AVERAGE_WRITES;
+        self.observe_write(bytes);
         let prefill_bytes = if self.average_write_bytes.max(bytes) < LARGE_BYTES { PREFILL_BYTES } else { 0 };
         let opened = self.segment(segment)?;
         opened.watch.on_written();
@@ -314,6 +322,10 @@ impl WalDir {
             [only] => content.write(offset, only).map(drop),
             _ => content.write(offset, &parts.concat()).map(drop),
         }
+    }
+
+    fn observe_write(&mut self, bytes: usize) {
+        self.average_write_bytes = (self.average_write_bytes * (AVERAGE_WRITES - 1) + bytes) / AVERAGE_WRITES;
     }
 
     fn sync_segment(&mut self, segment: u64) -> io::Result<()> {
@@ -337,6 +349,7 @@ impl WalDir {
             self.fsync_latency.observe(latency);
             self.offload.observe_sync(latency, Instant::now());
         }
+        self.payloads.on_write_ended(performed.result.is_ok());
         performed.result
     }
 
@@ -346,6 +359,9 @@ impl WalDir {
         fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&target)?;
         let name = format!("{segment:016}");
         fs::write(target.join(format!("{name}.txt")), format!("{reason}\n"))?;
+        for file in self.list_payloads()?.iter().filter(|file| file.segment == segment).map(ToString::to_string) {
+            fs::rename(self.directory.join(&file), target.join(file))?;
+        }
         fs::rename(self.path(segment), target.join(format!("{name}.log")))?;
         self.directory_handle.sync_all()
     }
@@ -394,6 +410,20 @@ impl WalFiles for WalDir {
         self.sync_segment(segment).map_err(|error| to_file_error(&error))
     }
 
+    /// An encrypted segment is written on this thread, which would have to wait for the payload files before it.
+    fn accepts_payloads(&self) -> bool {
+        self.writes_through && !self.keys.is_enabled() && !self.payloads.is_paused()
+    }
+
+    fn write_payloads(&mut self, files: &[PayloadFile]) -> Result<(), FileError> {
+        self.queue_payloads(files);
+        Ok(())
+    }
+
+    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, into: &mut [u8]) -> Result<(), FileError> {
+        read_payloads(&self.directory, name, offset, into).map_err(|error| to_file_error(&error))
+    }
+
     fn defer(&mut self, bytes: usize) -> bool {
         self.is_deferring = self.thread.is_some() && self.offload.offloads(bytes, Instant::now());
         self.is_deferring
@@ -409,6 +439,7 @@ impl WalFiles for WalDir {
     fn discard_deferred(&mut self) {
         self.is_deferring = false;
         self.queued.clear();
+        self.payloads.on_write_ended(false);
     }
 
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
@@ -434,7 +465,7 @@ impl WalFiles for WalDir {
 
     fn remove(&mut self, segment: u64) {
         // On failure, the segment is removed at the next start.
-        let _result = self.recycle_or_remove(segment);
+        let _result = self.recycle_or_remove(segment).and_then(|()| self.remove_unused_payloads());
     }
 
     fn quarantine(&mut self, segment: u64, reason: &str) {

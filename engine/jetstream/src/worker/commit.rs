@@ -10,6 +10,8 @@ use crate::exchange::events::unavailable;
 use crate::interface::RoleName;
 use crate::interface::{Incident, IncidentKind};
 use crate::interface::{OperationReply, Reply, StreamEvent};
+use crate::replicas::block_planner::BlockPlanner;
+use crate::replicas::tasks::{Apply, Entry};
 use crate::replication::status;
 use crate::storage::wal::{describe_corruption, META};
 use crate::worker::StreamWorker;
@@ -51,7 +53,8 @@ impl StreamWorker {
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
         // Send output that does not depend on the fsync first.
         self.replicas.flush_outgoing(&self.exchange);
-        self.raft.ready(now_ns, &mut ready);
+        let is_enabled = self.has_payload_files && self.space.is_ample();
+        self.raft.ready_with(now_ns, &mut ready, &mut BlockPlanner { replicas: &mut self.replicas, is_enabled });
         // Peers are waiting for acks of the entries just persisted.
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
         self.replicas.flush_outgoing(&self.exchange);
@@ -88,6 +91,11 @@ impl StreamWorker {
                 _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
             }
         }
+        for (group, file) in ready.payload_files.drain(..) {
+            if let Some(replica) = self.replicas.get_mut(group) {
+                replica.stream_mut().confirm_block(file);
+            }
+        }
         for CommittedEntry { group, index, term, data } in ready.committed.drain(..) {
             if group == META {
                 let replaced = self.meta.on_committed(index, term);
@@ -96,19 +104,15 @@ impl StreamWorker {
                 continue;
             }
             if !entry::is_supported(&data) {
+                self.apply_queued();
                 self.state = super::State::Halted;
                 return self.events.report_incident(group, Incident { index, ..IncidentKind::UnknownFormat.bare() });
             }
-            if !self.can_apply(group, index, &data) {
-                continue;
-            }
-            self.replicas.apply(group, index, &data);
-            self.scrubber.on_applied(&self.raft, &mut self.replicas, group, data.len());
-            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, data.len());
-            if let Some(data) = Arc::into_inner(data) {
-                self.replicas.recycle_buffer(data);
+            if self.can_apply(group, index, &data) {
+                self.replicas.queue_entry(group, Entry { index, data });
             }
         }
+        self.apply_queued();
         self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
             // The next `Ready` reports that a stopped replica has stepped down.
@@ -126,6 +130,16 @@ impl StreamWorker {
             StreamEvent::MembershipChanged { group: change.group, change_id: change.change_id, nodes }
         }));
         ready.notices.drain(..).for_each(|notice| self.handle_notice(&notice));
+    }
+
+    fn apply_queued(&mut self) {
+        for applied in self.replicas.apply_queued() {
+            self.scrubber.on_applied(&self.raft, &mut self.replicas, &applied);
+            let Apply { group, entries, .. } = applied;
+            let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, bytes);
+            self.replicas.recycle_buffers(entries);
+        }
     }
 
     /// Stops the group at an entry that its stream cannot apply. A restart tries again, with a later release perhaps.

@@ -1,5 +1,6 @@
 //! Stream worker configuration.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ pub struct NodeConfig {
     pub raft_prefix: String,
     /// Limits on the size and number of messages waiting to be stored. Further publishes are rejected.
     pub pending_max: (Option<usize>, Option<usize>),
+    /// The number of stream workers.
+    pub workers: NonZeroUsize,
     /// Keys for encryption at rest.
     pub keys: Keys,
 }

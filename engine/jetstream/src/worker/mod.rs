@@ -3,6 +3,7 @@
 //! Each iteration takes all pending input, builds one log entry per stream, writes and fsyncs the WAL once, applies
 //! committed entries, and passes the responses and deliveries to the forwarding thread as a batch. The next batch
 //! accumulates during the fsync. A large write runs on the WAL thread, and iterations continue meanwhile.
+//! Further workers help with applying and delivering (`replicas::workers`).
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
 
@@ -53,7 +54,7 @@ use crate::storage::reserve::{Reserve, DISK_FULL};
 use crate::storage::stall::{StallGauge, StallTimer};
 use crate::storage::stamp::Stamp;
 use crate::storage::wal::{Raft, WalSize, META};
-use crate::storage::wal_files::WalDir;
+use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
 use natsfleet_driver::StreamExchange;
@@ -89,6 +90,8 @@ pub(crate) struct StreamWorker {
     repairs: Repairs,
     reencryption: Reencryption,
     file_checks: FileChecks,
+    /// The cluster was finalized at a stored format that has payload files.
+    has_payload_files: bool,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
     /// When `run_maintenance` next retries deferred work.
@@ -114,9 +117,9 @@ impl StreamWorker {
         node: &NodeConfig,
     ) -> std::io::Result<Self> {
         let manifest = Arc::new(Mutex::new(Manifest::read(&node.directory)?));
-        let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest));
+        let dirs = StreamDirs::new(&node.directory, node.keys.clone(), Arc::clone(&manifest), node.workers.get());
         dirs.check_versions()?;
-        let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
+        let mut files = WalDir::open(&node.directory.join(WAL_DIRECTORY), node.keys.clone())?;
         files.manifest = Some(Arc::clone(&manifest));
         files.write_through(node.sync_interval.is_zero());
         let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
@@ -145,7 +148,7 @@ impl StreamWorker {
             raft,
             ready: Ready::default(),
             index_cache: dirs.index_cache(),
-            replicas: Replicas::new(clock, Arc::clone(&events)),
+            replicas: Replicas::new(node.workers.get(), clock, Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
@@ -160,6 +163,7 @@ impl StreamWorker {
             stall_timer: StallTimer::new(clock),
             checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
             scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
+            has_payload_files: false,
             stamp: Some(stamp),
             retry_due_ns: 0,
             state: State::Running,

@@ -2,7 +2,7 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::api::{ApiError, AuditEncoder, StreamConfig, StreamSetup};
-use natsfleet_streams::formats::Format;
+use natsfleet_streams::formats::{Format, PAYLOAD_FILES_FORMAT};
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::stream::OpenError;
 
@@ -133,6 +133,7 @@ impl StreamWorker {
             Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
 
             Operation::SetFormat { version } => {
+                self.has_payload_files = version >= PAYLOAD_FILES_FORMAT;
                 self.proposer.set_format(Format::from_version(version).unwrap_or(Format::NEWEST))
             }
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,

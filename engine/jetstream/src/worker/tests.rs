@@ -6,9 +6,12 @@ mod catch_up;
 mod checkpoints;
 mod consumers;
 mod direct_gets;
+mod payload_files;
 mod repairs;
+mod workers;
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::Arc;
@@ -66,6 +69,8 @@ struct Cluster {
     packet_bytes: usize,
     /// The nodes that ignore repair requests, as an earlier release does.
     deaf_to_repairs: Vec<u32>,
+    /// The number of stream workers for the next start.
+    workers: usize,
     wall_ns: &'static AtomicU64,
 }
 
@@ -103,6 +108,7 @@ impl Cluster {
             sent: Vec::new(),
             packet_bytes: 0,
             deaf_to_repairs: Vec::new(),
+            workers: 4,
         };
         for _ in 0..count {
             cluster.members.push(Member {
@@ -144,6 +150,7 @@ impl Cluster {
             system_account: 1,
             raft_prefix: RAFT_PREFIX.into(),
             pending_max: (None, None),
+            workers: NonZeroUsize::new(self.workers).unwrap(),
             keys: self.members[number as usize - 1].keys.clone(),
         };
         // The wall clock seeds Raft, so every start needs a different time.
@@ -161,8 +168,18 @@ impl Cluster {
     }
 
     fn open(&mut self, node: u32, placement: &Placement, config: &str) {
-        let setup =
-            StreamSetup { name: "S".into(), group: GROUP, payload_bytes_max: 1 << 20, ..StreamSetup::default() };
+        self.open_group(node, GROUP, placement, config);
+    }
+
+    fn restart(&mut self, node: u32, placement: &Placement, config: &str) {
+        self.kill(node);
+        self.start(node);
+        self.open(node, placement, config);
+    }
+
+    fn open_group(&mut self, node: u32, group: u32, placement: &Placement, config: &str) {
+        let name = if group == GROUP { "S".into() } else { format!("S{group}") };
+        let setup = StreamSetup { name, group, payload_bytes_max: 1 << 20, ..StreamSetup::default() };
         let config = serde_json::from_str(config).unwrap();
         self.worker(node)
             .submit(Operation::OpenStream { setup: Box::new(setup), config, placement: placement.clone() }, 1);
@@ -236,7 +253,11 @@ impl Cluster {
 
     /// Delivers a client message to the stream on `node`.
     fn client_send(&mut self, node: u32, kind: InboundKind, subject: &str, payload: &[u8]) {
-        let (tag, mut bytes) = (GROUP << KIND_BITS | kind as u32, Vec::new());
+        self.send_to_group(node, GROUP, kind, subject, payload);
+    }
+
+    fn send_to_group(&mut self, node: u32, group: u32, kind: InboundKind, subject: &str, payload: &[u8]) {
+        let (tag, mut bytes) = (group << KIND_BITS | kind as u32, Vec::new());
         Record { tag, subject: subject.as_bytes(), reply: b"client", headers: b"", payload }.push(&mut bytes);
         self.member(node).exchange.push_incoming(bytes, 1);
     }

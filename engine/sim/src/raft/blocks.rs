@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, StorageError};
+use natsfleet_streams::wal::PayloadFile;
 
 use crate::rng::SimRng;
 
@@ -71,6 +73,10 @@ struct Files {
     removed: Vec<(FileName, File)>,
     /// Files that were deleted behind the store's back. It may go on writing at their former end.
     deleted: BTreeSet<FileName>,
+    /// Copies of the WAL's payload files that no block has taken yet.
+    offered: BTreeMap<PayloadFileName, Vec<u8>>,
+    /// Blocks whose content is durable, but not their directory entry.
+    adopted: BTreeSet<FileName>,
     /// Calls left before all operations fail, simulating a crash.
     calls_until_crash: Option<usize>,
     /// All modifications except removals fail with this.
@@ -105,6 +111,11 @@ impl FaultyBlocks {
         self.index_cache().set_limit(if is_evicting { 0 } else { usize::MAX });
     }
 
+    /// Lets the store adopt a payload file.
+    pub fn offer(&self, file: PayloadFile) {
+        self.0.borrow_mut().offered.insert(file.name, file.content.to_vec());
+    }
+
     /// Makes all modifications fail after `calls` more calls.
     pub fn crash_after(&self, calls: usize) {
         self.0.borrow_mut().calls_until_crash = Some(calls);
@@ -130,6 +141,9 @@ impl FaultyBlocks {
     pub fn lose_power(&self, rng: &mut SimRng) {
         let files = &mut *self.0.borrow_mut();
         files.files.retain(|_, file| file.lose_power(rng));
+        for name in std::mem::take(&mut files.adopted).into_iter().filter(|_| rng.percent(50)) {
+            files.files.remove(&name);
+        }
         for (name, mut file) in std::mem::take(&mut files.removed) {
             if rng.percent(30) && file.lose_power(rng) {
                 files.files.entry(name).or_insert(file);
@@ -204,6 +218,14 @@ impl BlockStorage for FaultyBlocks {
         fault
     }
 
+    fn adopt(&mut self, name: FileName, payloads: PayloadFileName) -> bool {
+        let files = &mut *self.0.borrow_mut();
+        let is_possible = files.check_write().is_ok() && !files.files.contains_key(&name);
+        let Some(content) = files.offered.remove(&payloads).filter(|_| is_possible) else { return false };
+        files.files.insert(name, File { cached: content.clone(), disk: Some(content) });
+        files.adopted.insert(name)
+    }
+
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
         let files = self.0.borrow();
         if files.has_read_errors {
@@ -221,6 +243,7 @@ impl BlockStorage for FaultyBlocks {
         let file = files.files.get_mut(&name).ok_or(StorageError::Missing)?;
         file.disk = Some(file.cached.clone());
         files.removed.clear();
+        files.adopted.clear();
         Ok(())
     }
 
@@ -229,12 +252,14 @@ impl BlockStorage for FaultyBlocks {
         files.check_write()?;
         files.files.insert(name, File { cached: bytes.to_vec(), disk: Some(bytes.to_vec()) });
         files.removed.clear();
+        files.adopted.clear();
         Ok(())
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         let files = &mut *self.0.borrow_mut();
         files.check()?;
+        files.adopted.remove(&name);
         files.removed.extend(files.files.remove(&name).map(|file| (name, file)));
         Ok(())
     }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 
-use natsfleet_streams::wal::{FileError, WalFiles};
+use natsfleet_streams::formats::PayloadFileName;
+use natsfleet_streams::wal::{FileError, PayloadFile, WalFiles};
 
 use crate::rng::SimRng;
 
@@ -44,6 +45,7 @@ impl File {
 #[derive(Debug, Clone)]
 enum Deferred {
     Write { segment: u64, offset: u64, bytes: Vec<u8> },
+    WritePayloads(Vec<PayloadFile>),
     Sync { segment: u64 },
 }
 
@@ -51,6 +53,8 @@ enum Deferred {
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
     files: BTreeMap<u64, File>,
+    /// They are durable once written. Their removal is too, so a segment may reappear without them.
+    payloads: BTreeMap<PayloadFileName, Vec<u8>>,
     /// Removed files, which may reappear or be recycled with their old contents.
     removed: Vec<(u64, File)>,
     pub now_ns: u64,
@@ -181,6 +185,29 @@ impl WalFiles for Disk {
         fault
     }
 
+    fn accepts_payloads(&self) -> bool {
+        true
+    }
+
+    fn write_payloads(&mut self, files: &[PayloadFile]) -> Result<(), FileError> {
+        if self.is_deferring {
+            self.deferred.push_back(Deferred::WritePayloads(files.to_vec()));
+            return Ok(());
+        }
+        for PayloadFile { name, content } in files {
+            let fault = self.check();
+            let written = if fault.is_ok() { content.len() } else { content.len() / 2 };
+            assert!(self.payloads.insert(*name, content[..written].to_vec()).is_none(), "{name} was written twice");
+            fault?;
+        }
+        Ok(())
+    }
+
+    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, buffer: &mut [u8]) -> Result<(), FileError> {
+        let found = self.payloads.get(&name).and_then(|content| content.get(offset as usize..)?.get(..buffer.len()));
+        found.map(|found| buffer.copy_from_slice(found)).ok_or(FileError::Other("missing or too short".into()))
+    }
+
     fn defer(&mut self, _bytes: usize) -> bool {
         assert!(self.deferred.is_empty(), "a write began while another was in flight");
         self.is_deferring = self.background.as_mut().is_some_and(|rng| rng.percent(80));
@@ -207,6 +234,7 @@ impl WalFiles for Disk {
         while !is_stalled && self.background.as_mut().is_some_and(|rng| rng.percent(75)) {
             let result = match self.deferred.pop_front() {
                 Some(Deferred::Write { segment, offset, bytes }) => self.write(segment, offset, &bytes),
+                Some(Deferred::WritePayloads(files)) => self.write_payloads(&files),
                 Some(Deferred::Sync { segment }) => self.sync(segment),
                 None => return Poll::Ready(Ok(())),
             };
@@ -251,6 +279,7 @@ impl WalFiles for Disk {
     }
 
     fn remove(&mut self, segment: u64) {
+        self.payloads.retain(|name, _| name.segment != segment);
         self.removed.extend(self.files.remove(&segment).map(|file| (segment, file)));
         if self.removed.len() > 3 {
             self.removed.remove(0);

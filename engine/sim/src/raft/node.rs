@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use natsfleet_core::collections::hash::siphash;
 use natsfleet_streams::raft::{
-    CommittedEntry, GroupId, MultiRaft, Notice, PeerId, RaftConfig, RaftStatus, Ready, SnapshotChunk, SnapshotEvent,
+    CommittedEntry, GroupId, MultiRaft, Notice, PayloadPlan, PayloadPlanner, PeerId, RaftConfig, RaftStatus, Ready,
+    SnapshotChunk, SnapshotEvent, UnappliedEntry,
 };
 
 use super::disk::Disk;
 use super::invariants::InvariantChecker;
 use super::network::Packet;
 use super::reads::PendingRead;
-use super::stream::{IncomingSnapshot, SimStream};
+use super::stream::{IncomingSnapshot, SimStream, PLAN_LIMITS};
 use crate::rng::SimRng;
 
 /// A model snapshot is sent as two chunks of this size.
@@ -80,6 +81,20 @@ impl Stream {
             true => ModelState::decode(&self.incoming).map(Some).ok_or_else(|| "received a malformed snapshot".into()),
             false => Ok(None),
         }
+    }
+}
+
+/// Asks the real streams for payload files.
+struct Planner<'a>(&'a mut BTreeMap<GroupId, Stream>);
+
+impl PayloadPlanner for Planner<'_> {
+    fn bytes_min(&self) -> usize {
+        PLAN_LIMITS.file_bytes_min
+    }
+
+    fn plan(&mut self, group: GroupId, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
+        let real = self.0.get_mut(&group).and_then(|stream| stream.real.as_mut());
+        real.map_or_else(Vec::new, |real| real.plan_blocks(entries))
     }
 }
 
@@ -235,7 +250,7 @@ impl Node {
         raft.files().now_ns = now_ns;
         let (mut ready, mut packets) = (Ready::default(), Vec::new());
         raft.take_early_packets(now_ns, &mut packets);
-        raft.ready(now_ns, &mut ready);
+        raft.ready_with(now_ns, &mut ready, &mut Planner(&mut self.streams));
         if !self.crash_pending {
             packets.append(&mut ready.packets);
             self.handle_ready(ready, now_ns, checker)?;
@@ -306,6 +321,11 @@ impl Node {
                     }
                     raft.ack_snapshot_chunk(group, number, now_ns);
                 }
+            }
+        }
+        for (group, file) in ready.payload_files {
+            if let Some(real) = self.streams.get_mut(&group).and_then(|stream| stream.real.as_mut()) {
+                real.confirm_block(file);
             }
         }
         for CommittedEntry { group, index, term, data } in

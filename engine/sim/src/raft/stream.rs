@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
-use natsfleet_streams::raft::{GroupId, PeerId, SnapshotChunk};
+use natsfleet_streams::raft::{GroupId, PayloadPlan, PeerId, SnapshotChunk, UnappliedEntry};
 use natsfleet_streams::store::{import, Export};
-use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::stream::{Effects, PlanLimits, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::wal::PayloadFile;
 
 use super::blocks::FaultyBlocks;
 use super::node::ModelState;
@@ -15,6 +16,8 @@ use crate::rng::SimRng;
 const CHUNK_BYTES: usize = 32 << 10;
 /// Range of message IDs, kept small to produce duplicates.
 const IDS: usize = 40;
+/// Low enough for some of the random entries to get payload files.
+pub const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 400, message_bytes_min: 100 };
 
 /// A snapshot being sent to a follower.
 #[derive(Debug)]
@@ -110,6 +113,19 @@ impl SimStream {
 
     pub fn files(&self) -> &FaultyBlocks {
         &self.files
+    }
+
+    /// Returns the payload files for new entries.
+    pub fn plan_blocks(&mut self, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
+        self.stream.as_mut().map_or_else(Vec::new, |stream| stream.plan_blocks(entries, PLAN_LIMITS))
+    }
+
+    /// Records that the WAL has written a payload file.
+    pub fn confirm_block(&mut self, file: PayloadFile) {
+        if let Some(stream) = &mut self.stream {
+            self.files.offer(file.clone());
+            stream.confirm_block(file);
+        }
     }
 
     /// Applies an entry and returns the running hash.

@@ -40,6 +40,15 @@ impl Effects {
         self.outgoing.is_empty() && self.propose.is_empty() && self.responses.is_empty() && self.events.is_empty()
     }
 
+    /// Adds the effects of another buffer, whose outgoing messages the caller passes on itself.
+    pub fn add_all_but_outgoing(&mut self, other: Self) {
+        let Self { outgoing: _, queued_bytes: _, awaits_queue, propose, responses, events } = other;
+        self.awaits_queue |= awaits_queue;
+        self.propose.extend(propose);
+        self.responses.extend(responses);
+        self.events.extend(events);
+    }
+
     /// Returns how much output there is, for `discard_after`.
     #[inline]
     pub(crate) fn mark(&self) -> [usize; 4] {

@@ -122,6 +122,8 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     created: String,
     pub(crate) config: ConsumerConfig,
+    /// `config` as checkpoints hold it. Encoding it anew would take most of a checkpoint's time.
+    stored_config: Box<[u8]>,
     filter: Filter,
     position: Position,
     /// `i64::MIN` when it is not paused.
@@ -139,6 +141,10 @@ pub(crate) struct Consumer {
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
     Filter::new(config.filters().into_iter().map(str::as_bytes))
+}
+
+fn encode_config(config: &ConsumerConfig) -> Box<[u8]> {
+    serde_json::to_vec(config).unwrap_or_default().as_slice().into()
 }
 
 impl Consumer {
@@ -168,6 +174,7 @@ impl Consumer {
             number,
             name,
             created,
+            stored_config: encode_config(&config),
             config,
             filter,
             position,
@@ -214,6 +221,7 @@ impl Consumer {
             self.leader.num_pending = None;
         }
         self.leader.push.set_rate(config.rate_limit_bps);
+        self.stored_config = encode_config(&config);
         let previous = std::mem::replace(&mut self.config, config);
         if ctx.is_leader {
             self.adapt_delivery(&previous, ctx.time_ns);
@@ -251,6 +259,7 @@ impl Consumer {
         self.paused_until_ns = if until_ns > now_ns { until_ns } else { i64::MIN };
         self.config.pause_until =
             if until_ns == i64::MIN { String::new() } else { crate::encoding::times::format_time(until_ns) };
+        self.stored_config = encode_config(&self.config);
     }
 
     pub(crate) fn is_paused(&self, now_ns: i64) -> bool {
@@ -376,7 +385,8 @@ impl Consumer {
         out.extend_from_slice(&self.number.to_le_bytes());
         push_string(out, self.name.as_bytes());
         push_string(out, self.created.as_bytes());
-        push_string(out, &serde_json::to_vec(&self.config).unwrap_or_default());
+        debug_assert_eq!(self.stored_config, encode_config(&self.config));
+        push_string(out, &self.stored_config);
         out.extend_from_slice(&self.replay_to.to_le_bytes());
         self.position.save(out);
     }

@@ -91,7 +91,7 @@ impl<F: WalFiles> MultiRaft<F> {
             let is_affected = |replica: &Replica| written.is_err() || replica.is_unsynced() || replica.has_unapplied();
             let affected = |group: &&GroupId| self.replicas.get(group).is_some_and(|replica| is_affected(replica));
             groups.extend(batch.groups().iter().filter(affected));
-            self.complete(batch, written, now_ns);
+            self.complete(batch, written, now_ns, out);
         }
         for group in groups {
             self.with_replica(group, now_ns, |_, _| {});

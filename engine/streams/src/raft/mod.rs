@@ -36,6 +36,7 @@ mod log;
 mod membership;
 mod message;
 mod multi;
+mod payload_files;
 mod persistence;
 mod progress;
 mod quorum_recovery;
@@ -53,6 +54,7 @@ mod types;
 pub use health::Unhealthy;
 pub use invariants::BrokenInvariant;
 pub use multi::MultiRaft;
+pub use payload_files::{PayloadPlan, PayloadPlanner, UnappliedEntry};
 pub use quorum_recovery::epoch;
 pub use reads::ReadTicket;
 pub use types::{

@@ -166,9 +166,9 @@ impl WalReplay {
             }
             return;
         }
-        let moved = record.kind >= MOVED;
-        let Some(entry_type) = EntryType::from_code(record.kind.saturating_sub(if moved { MOVED } else { ENTRY }))
-        else {
+        let (kind, bytes) = record.as_appended();
+        let moved = kind >= MOVED;
+        let Some(entry_type) = EntryType::from_code(kind.saturating_sub(if moved { MOVED } else { ENTRY })) else {
             self.unknown_kind = Some(record.kind);
             return;
         };
@@ -181,7 +181,6 @@ impl WalReplay {
             let members = ConfState::decode(&mut Reader(record.body)).unwrap_or_default();
             replay.members.insert(record.index, members);
         }
-        let bytes = record.body.len() as u32;
         replay.term = replay.term.max(record.term);
         replay.slots.insert(record.index, Slot { term: record.term, entry_type, bytes, position, data: None });
     }

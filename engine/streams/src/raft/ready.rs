@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use super::log::EntryType;
 use super::message::Message;
+use super::payload_files::{add_payload_files, NoPayloadFiles, PayloadPlanner, UnstableFile};
 use super::persistence::{encode_group_table, encode_hard_state, entry_record_kind, REMOVED};
 use super::replica::Replica;
 use super::types::{CommittedEntry, GroupId, Notice, Ready};
 use super::MultiRaft;
-use crate::wal::{FileError, LogPosition, Record, Wal, WalFiles};
+use crate::formats::PayloadFileName;
+use crate::wal::{FileError, LogPosition, PayloadFile, Record, Wal, WalFiles};
 
 /// Soft limit on payload bytes delivered per group in one `Ready`.
 const MAX_APPLY_BYTES: usize = 16 << 20;
@@ -29,6 +31,7 @@ struct UnstableEntry {
 #[derive(Debug)]
 pub(super) struct Batch {
     unstable: Vec<UnstableEntry>,
+    files: Vec<UnstableFile>,
     groups: BTreeSet<GroupId>,
     /// Number of group removals.
     removals: usize,
@@ -44,6 +47,7 @@ impl Batch {
 #[derive(Debug, Default)]
 pub struct PendingWrites {
     unstable: Vec<UnstableEntry>,
+    files: Vec<UnstableFile>,
     groups: BTreeSet<GroupId>,
     /// The active segment as of the last sync.
     segment: u64,
@@ -66,6 +70,11 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Persists pending state with one fsync and appends the resulting output to `out`.
     pub fn ready(&mut self, now_ns: u64, out: &mut Ready) {
+        self.ready_with(now_ns, out, &mut NoPayloadFiles);
+    }
+
+    /// Like `ready`, and writes the payload files that `planner` asks for.
+    pub fn ready_with(&mut self, now_ns: u64, out: &mut Ready, planner: &mut impl PayloadPlanner) {
         self.poll_write(now_ns, out);
         self.replicate(now_ns);
         let mut dirty = std::mem::take(&mut self.dirty);
@@ -75,8 +84,8 @@ impl<F: WalFiles> MultiRaft<F> {
             dirty = self.pending_writes.groups.iter().copied().collect();
         }
         if !self.wal.is_writing() && !self.wal.is_backing_off(now_ns) {
-            self.append_unstable();
-            self.sync(now_ns);
+            self.append_unstable(planner);
+            self.sync(now_ns, out);
         }
         for &group in &dirty {
             if let Some(replica) = self.replicas.get_mut(&group) {
@@ -107,7 +116,7 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     /// Appends pending removals, hard states and entries to the WAL.
-    fn append_unstable(&mut self) {
+    fn append_unstable(&mut self, planner: &mut impl PayloadPlanner) {
         for &(group, serial) in &self.removed {
             self.wal.append(&Record { group, serial, kind: REMOVED, index: 0, term: 0, body: &[] });
         }
@@ -119,23 +128,29 @@ impl<F: WalFiles> MultiRaft<F> {
                 (replica.hard_state_dirty, replica.persisted_compacted) = (false, replica.log.compacted());
                 self.pending_writes.must_sync = true;
             }
+            let files = add_payload_files(replica, planner, &mut self.wal);
             for index in replica.logged + 1..=replica.log.last_index() {
                 let Some(slot) = replica.log.slot(index) else { break };
                 replica.serial = replica.serial.wrapping_add(1);
                 let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
                 let record = Record { group: *group, serial, kind, index, term, body: &[] };
-                let offset = match &slot.data {
-                    Some(data) => self.wal.append_shared(&record, data),
-                    None => self.wal.append(&record),
+                let external = files.iter().find_map(|file| Some((file.number, file.plan.parts.get(&index)?)));
+                let offset = match (&slot.data, external) {
+                    (Some(body), Some((file, parts))) => {
+                        self.wal.append_external(&Record { body, ..record }, file, parts)
+                    }
+                    (Some(data), None) => self.wal.append_shared(&record, data),
+                    (None, _) => self.wal.append(&record),
                 };
                 self.pending_writes.unstable.push(UnstableEntry { group: *group, index, term, offset });
                 replica.logged = index;
             }
+            self.pending_writes.files.extend(files);
         }
     }
 
     /// Syncs the WAL once for all groups.
-    fn sync(&mut self, now_ns: u64) {
+    fn sync(&mut self, now_ns: u64, out: &mut Ready) {
         // The end of the previous run's segment is fixed only once a new segment follows it.
         let first = self.pending_writes.segment == 0 && self.wal.segment_count() > 0;
         if !self.wal.is_pending() && self.wal.fault().is_none() && !first {
@@ -152,17 +167,24 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         let batch = Batch {
             unstable: std::mem::take(&mut self.pending_writes.unstable),
+            files: std::mem::take(&mut self.pending_writes.files),
             groups: std::mem::take(&mut self.pending_writes.groups),
             removals: self.removed.len(),
         };
         match self.wal.is_writing() {
             true => self.on_submitted(batch, now_ns),
-            false => self.complete(batch, written, now_ns),
+            false => self.complete(batch, written, now_ns, out),
         }
     }
 
     /// Marks a batch as durable, or as unwritten after an error.
-    pub(super) fn complete(&mut self, batch: Batch, written: Result<LogPosition, FileError>, now_ns: u64) {
+    pub(super) fn complete(
+        &mut self,
+        batch: Batch,
+        written: Result<LogPosition, FileError>,
+        now_ns: u64,
+        out: &mut Ready,
+    ) {
         let position = match written {
             Ok(position) => position,
             Err(fault) => {
@@ -185,6 +207,10 @@ impl<F: WalFiles> MultiRaft<F> {
             self.notices.push(Notice::Resumed);
         }
         self.removed.drain(..batch.removals);
+        for UnstableFile { group, number, plan } in batch.files {
+            let name = PayloadFileName { segment: position.segment, number };
+            out.payload_files.push((group, PayloadFile { name, content: plan.content }));
+        }
         for UnstableEntry { group, index, term, offset } in batch.unstable {
             let position = LogPosition { segment: position.segment, offset: position.offset + offset };
             let replica = self.replicas.get_mut(&group);

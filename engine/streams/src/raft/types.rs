@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::wal::FileError;
+use crate::wal::{FileError, PayloadFile};
 
 /// Identifies a Raft group: one stream with its consumers, or the meta group (0). IDs are never reused.
 pub type GroupId = u32;
@@ -279,11 +279,14 @@ pub struct Membership {
     pub voters: Vec<PeerId>,
 }
 
-/// Output of `MultiRaft::ready`. Process it in this order: snapshots, committed entries, roles, then the rest.
+/// Output of `MultiRaft::ready`. Process it in this order: snapshots, payload files, committed entries, roles, then
+/// the rest.
 #[derive(Debug, Default)]
 pub struct Ready {
     /// Snapshot transfer events.
     pub snapshots: Vec<SnapshotEvent>,
+    /// The payload files that have become durable.
+    pub payload_files: Vec<(GroupId, PayloadFile)>,
     /// Entries to apply, in log order per group. A stream ignores indexes that it has already applied.
     pub committed: Vec<CommittedEntry>,
     /// Role changes.

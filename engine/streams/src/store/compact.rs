@@ -64,6 +64,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Finds adjacent blocks whose live messages fit in half a block, if merging frees a block or half of the bytes.
+    /// A block of a quarter of the full size is not worth rewriting while most of it is live.
     fn find_compaction_range(&self) -> Option<std::ops::Range<usize>> {
         let sealed = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
         let mut start = 0;
@@ -71,7 +72,9 @@ impl<B: BlockStorage> Store<B> {
             let first = self.segments.get(start)?.first;
             let (mut end, mut slots, mut live, mut total) = (start, 0, 0, 0);
             for segment in self.segments.range(start..sealed).take(BLOCKS_MAX) {
-                let fits = live + segment.live_bytes <= u64::from(self.options.block_bytes) / 2
+                let is_settled = segment.live_bytes * 2 > u64::from(segment.end.max(self.options.block_bytes / 2));
+                let fits = !is_settled
+                    && live + segment.live_bytes <= u64::from(self.options.block_bytes) / 2
                     && slots + segment.live as usize <= SLOTS_MAX / 2
                     && segment.end_seq() - first < u64::from(u32::MAX);
                 if !fits {

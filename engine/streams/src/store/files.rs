@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::{CheckpointWrites, IndexCache};
+use crate::formats::PayloadFileName;
 
 /// Identifies one of a stream's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,6 +77,11 @@ pub trait BlockStorage {
     /// Writes at `offset`: the end of the file, or earlier when retrying after an error. Creates the file if needed;
     /// offset 0 starts it anew.
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError>;
+    /// Creates `name` with the content of a payload file, without copying it. It still needs a `sync`, and later changes
+    /// to it must not reach the payload file. Returns false if that is not possible.
+    fn adopt(&mut self, _name: FileName, _payloads: PayloadFileName) -> bool {
+        false
+    }
     /// Hints at the file's final size, so that in-memory storage can avoid reallocation.
     fn reserve(&mut self, _name: FileName, _bytes: usize) {}
     /// Fills `buffer` from `offset`.

@@ -23,6 +23,7 @@ mod invariants;
 mod live_slots;
 mod loading;
 mod lookup;
+mod planned;
 mod prefetch;
 mod read;
 mod record;
@@ -43,6 +44,7 @@ pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
 pub use index_cache::IndexCache;
+pub(crate) use planned::BlockDraft;
 pub use prefetch::ReadWindow;
 pub use read::Unreadable;
 pub use record::Message;
@@ -53,6 +55,7 @@ pub use subjects::{Subject, SubjectId};
 use cache::ReadCache;
 use damage::Damage;
 use loading::Loading;
+use planned::PlannedBlock;
 use read::SingleReads;
 use segment::{Segment, SLOTS_MAX};
 use subjects::{Subjects, NONE};
@@ -111,6 +114,7 @@ pub struct Store<B: BlockStorage> {
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
     has_active_block: bool,
+    planned: VecDeque<PlannedBlock>,
     /// Buffers of sealed blocks whose write failed.
     unwritten_tails: Vec<Tail>,
     pages: ReadCache,
@@ -159,6 +163,7 @@ impl<B: BlockStorage> Store<B> {
             subjects: Subjects::new(options.seed),
             tail: Tail::default(),
             has_active_block: false,
+            planned: VecDeque::new(),
             unwritten_tails: Vec::new(),
             pages: ReadCache::default(),
             next_block: 0,
@@ -246,12 +251,15 @@ impl<B: BlockStorage> Store<B> {
     pub fn append(&mut self, time_ns: i64, subject: &[u8], headers: &[u8], payload: &[u8]) -> u64 {
         let seq = self.totals.last_seq + 1;
         let length = record::encoded_length(subject.len(), headers.len(), payload.len()) as u32;
-        self.prepare_segment(seq, time_ns, length);
+        let message = Message { seq, time_ns, subject, headers, payload };
+        if !self.follows_plan(message) {
+            self.prepare_segment(seq, time_ns, length);
+        }
         let id = self.subjects.intern(subject);
         if let Some(segment) = self.segments.back_mut() {
             segment.push(id, length);
         }
-        self.tail.push(Message { seq, time_ns, subject, headers, payload });
+        self.tail.push(message);
         let previous = self.subjects.get_mut(id).and_then(|subject| {
             subject.count += 1;
             if subject.count == 1 {
@@ -284,6 +292,7 @@ impl<B: BlockStorage> Store<B> {
     #[inline]
     fn prepare_segment(&mut self, seq: u64, time_ns: i64, length: u32) {
         let fits = self.has_active_block
+            && !self.tail.is_adopted()
             && self.segments.back().is_some_and(|segment| {
                 segment.slots() < SLOTS_MAX
                     && (segment.slots() == 0 || segment.end.saturating_add(length) <= self.options.block_bytes)

@@ -18,7 +18,7 @@ use crate::encoding::binary::Reader;
 const HAS_HEADERS: u32 = 1 << 31;
 const HEADER_BYTES: usize = 22;
 /// Both checksums.
-const TRAILER_BYTES: usize = 8;
+pub(super) const TRAILER_BYTES: usize = 8;
 /// Record size excluding subject, headers and payload.
 pub(super) const OVERHEAD: usize = HEADER_BYTES + TRAILER_BYTES;
 /// The block header holds the magic, the block number and the initial chain value.
@@ -112,6 +112,11 @@ pub(super) fn read(record: &[u8]) -> Option<Message<'_>> {
     let headers = if length & HAS_HEADERS == 0 { &[][..] } else { rest.string()? };
     let payload = rest.0.len().checked_sub(TRAILER_BYTES)?;
     Some(Message { seq, time_ns, subject, headers, payload: rest.bytes(payload)? })
+}
+
+/// Returns whether the record at offset `at` of a block that never left memory holds `message`.
+pub(super) fn is_at(block: &[u8], at: usize, message: Message<'_>) -> bool {
+    block.get(at..).and_then(|rest| read(rest.get(..length(rest))?)) == Some(message)
 }
 
 /// Verifies and decodes a record read from disk. `bytes` starts with the previous four-byte chain value.

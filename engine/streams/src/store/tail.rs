@@ -3,12 +3,23 @@
 //! Until the next checkpoint its contents may be lost, because the WAL has them.
 
 use super::files::{BlockStorage, FileName, StorageError};
-use super::record::{self, Message};
+use super::record::{self, Message, BLOCK_HEADER_BYTES};
+use crate::formats::PayloadFileName;
 
 /// Flush threshold.
 const WRITE_BYTES: usize = 256 << 10;
 /// Flushed data is kept for readers until the buffer reaches this size.
 const KEEP_BYTES: usize = 1 << 20;
+
+/// The progress through a [planned block](super::planned), all of which is in the buffer.
+#[derive(Debug)]
+struct Plan {
+    file: PayloadFileName,
+    last_index: u64,
+    /// The offsets of the last record that was appended, and of the next one.
+    previous: usize,
+    next: usize,
+}
 
 /// The most recent bytes of a block.
 #[derive(Debug, Default)]
@@ -19,6 +30,9 @@ pub(super) struct Tail {
     start: u64,
     bytes: Vec<u8>,
     written: usize,
+    plan: Option<Plan>,
+    /// The block's file is a payload file, so it takes no more records.
+    is_adopted: bool,
 }
 
 impl Tail {
@@ -32,11 +46,52 @@ impl Tail {
         let (header, chain) = record::block_header(block);
         self.bytes.clear();
         self.bytes.extend_from_slice(&header);
-        Self { block, chain, start: 0, bytes: self.bytes, written: 0 }
+        Self { block, chain, bytes: self.bytes, ..Self::default() }
+    }
+
+    /// Starts a planned block, whose records the entries up to `last_index` are expected to append.
+    pub(super) fn planned(block: u64, bytes: Vec<u8>, file: PayloadFileName, last_index: u64) -> Self {
+        let plan = Plan { file, last_index, previous: BLOCK_HEADER_BYTES, next: BLOCK_HEADER_BYTES };
+        Self { block, bytes, plan: Some(plan), ..Self::default() }
     }
 
     #[inline]
+    pub(super) fn planned_until(&self) -> Option<u64> {
+        self.plan.as_ref().map(|plan| plan.last_index)
+    }
+
+    /// Returns whether `message` is the next planned record. If it is not, the plan is abandoned.
+    #[inline]
+    pub(super) fn expects(&mut self, message: Message<'_>) -> bool {
+        let Some(plan) = &self.plan else { return false };
+        let is_expected = record::is_at(&self.bytes, plan.next, message);
+        if !is_expected {
+            self.abandon_plan();
+        }
+        is_expected
+    }
+
+    /// Keeps the records that were appended, to be written as usual.
+    pub(super) fn abandon_plan(&mut self) {
+        if let Some(plan) = self.plan.take() {
+            self.bytes.truncate(plan.next);
+            self.bytes.shrink_to(KEEP_BYTES);
+            self.chain = self.bytes.last_chunk().copied().map_or(0, u32::from_le_bytes);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_adopted(&self) -> bool {
+        self.is_adopted
+    }
+
+    /// In a planned block, `expects` must have accepted the message.
+    #[inline]
     pub(super) fn push(&mut self, message: Message<'_>) {
+        if let Some(plan) = &mut self.plan {
+            (plan.previous, plan.next) = (plan.next, plan.next + record::length(&self.bytes[plan.next..]));
+            return;
+        }
         // Not done by `write`, so that the newest message is always in memory.
         if self.bytes.len() >= KEEP_BYTES && self.written == self.bytes.len() {
             self.release();
@@ -56,6 +111,7 @@ impl Tail {
 
     /// Erases a record in the buffer. The caller erases it in the file.
     pub(super) fn erase(&mut self, offset: u64, length: u32) {
+        self.abandon_plan();
         let Some(from) = offset.checked_sub(self.start) else { return };
         if let Some(record) = self.bytes.get_mut(from as usize..from as usize + length as usize) {
             if let Some(content) = record.get_mut(record::erasable_range(length)) {
@@ -75,11 +131,17 @@ impl Tail {
 
     #[inline]
     pub(super) fn should_flush(&self) -> bool {
-        self.bytes.len() - self.written >= WRITE_BYTES
+        match &self.plan {
+            Some(plan) => plan.next == self.bytes.len(),
+            None => self.bytes.len() - self.written >= WRITE_BYTES,
+        }
     }
 
     /// Writes the unflushed bytes to the block file.
     pub(super) fn write<B: BlockStorage>(&mut self, blocks: &mut B) -> Result<(), StorageError> {
+        if self.plan.is_some() {
+            self.end_plan(blocks);
+        }
         let rest = self.bytes.get(self.written..).unwrap_or(&[]);
         if !rest.is_empty() {
             blocks.write(FileName::Block(self.block), self.start + self.written as u64, rest)?;
@@ -89,6 +151,19 @@ impl Tail {
             self.release();
         }
         Ok(())
+    }
+
+    /// Takes the payload file as the block if all of its records were appended, and keeps only the last one in memory.
+    #[cold]
+    fn end_plan<B: BlockStorage>(&mut self, blocks: &mut B) {
+        let (name, length) = (FileName::Block(self.block), self.bytes.len());
+        match self.plan.take_if(|plan| plan.next == length && blocks.adopt(name, plan.file)) {
+            Some(Plan { previous, .. }) => {
+                self.bytes = self.bytes[previous..].to_vec();
+                (self.start, self.written, self.is_adopted) = (previous as u64, self.bytes.len(), true);
+            }
+            None => self.abandon_plan(),
+        }
     }
 
     /// Drops the buffered bytes, which must all be flushed.

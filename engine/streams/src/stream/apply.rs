@@ -66,6 +66,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().check_no_miss()?;
         self.log.set_applied(index);
         self.log.end_entry(self.contents.store());
+        self.contents.store_mut().end_plans(index);
         self.contents.store_mut().reclaim_memory();
         Ok(())
     }

@@ -141,6 +141,11 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
+    /// Returns whether `deliver` has consumers to serve.
+    pub fn has_ready_consumers(&self) -> bool {
+        self.env.is_leader() && self.contents.consumers().is_busy() && self.may_deliver()
+    }
+
     /// Runs the timers that are due. Call [`Stream::deliver`] afterwards.
     pub fn tick(&mut self, now_ns: i64, out: &mut Effects) {
         if self.contents.store().write_error().is_some()
@@ -169,7 +174,7 @@ impl<B: BlockStorage> Stream<B> {
         if !self.env.is_leader() {
             return retry;
         }
-        if self.contents.consumers().is_busy() && self.may_deliver() {
+        if self.has_ready_consumers() {
             return Some(i64::MIN);
         }
         let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);

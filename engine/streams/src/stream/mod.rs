@@ -19,6 +19,7 @@
 mod api_reads;
 mod apply;
 mod backlog;
+mod block_plans;
 mod checkpoint;
 mod command_records;
 mod commands;
@@ -45,6 +46,7 @@ pub use crate::api::{
 pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
+pub use block_plans::PlanLimits;
 pub use checkpoint::{OpenError, OpenReport};
 pub use digest::Digest;
 pub use dispatch::InboundKind;

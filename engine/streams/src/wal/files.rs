@@ -3,6 +3,9 @@
 use std::fmt;
 use std::task::Poll;
 
+use super::payloads::PayloadFile;
+use crate::formats::PayloadFileName;
+
 /// A failed file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FileError {
@@ -85,8 +88,21 @@ pub trait WalFiles {
     /// later sync succeeds.
     fn sync(&mut self, segment: u64) -> Result<(), FileError>;
 
-    /// Offers to run a write of about `bytes` in the background. If this returns true, the following calls of `write`
-    /// and `sync` may only be queued, until `submit_deferred` or `discard_deferred`.
+    /// Returns whether `write_payloads` may be called now.
+    fn accepts_payloads(&self) -> bool {
+        false
+    }
+
+    /// Creates payload files. They are durable before any later write to a segment is, and are removed with their segment.
+    fn write_payloads(&mut self, _files: &[PayloadFile]) -> Result<(), FileError> {
+        Err(FileError::Other("this storage takes no payload files".into()))
+    }
+
+    /// Fills `buffer` from `offset` of a payload file.
+    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, buffer: &mut [u8]) -> Result<(), FileError>;
+
+    /// Offers to run a write of about `bytes` in the background. If this returns true, the following writes and syncs
+    /// may only be queued, until `submit_deferred` or `discard_deferred`.
     fn defer(&mut self, _bytes: usize) -> bool {
         false
     }

@@ -5,11 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use super::files::{FileError, SegmentChange, WalExtent, WalFiles};
+use super::payloads::PayloadFile;
+use crate::formats::PayloadFileName;
 
 /// Clones share the same files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryFiles {
     pub files: Arc<Mutex<BTreeMap<u64, Vec<u8>>>>,
+    pub payloads: Arc<Mutex<BTreeMap<PayloadFileName, Vec<u8>>>>,
     /// Makes all writes fail with `FileError::Full`.
     pub full: Arc<Mutex<bool>>,
     pub syncs: Arc<Mutex<usize>>,
@@ -63,6 +66,22 @@ impl WalFiles for MemoryFiles {
         self.check()
     }
 
+    fn accepts_payloads(&self) -> bool {
+        true
+    }
+
+    fn write_payloads(&mut self, files: &[PayloadFile]) -> Result<(), FileError> {
+        self.check()?;
+        self.payloads.lock().unwrap().extend(files.iter().map(|file| (file.name, file.content.to_vec())));
+        Ok(())
+    }
+
+    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, buffer: &mut [u8]) -> Result<(), FileError> {
+        let payloads = self.payloads.lock().unwrap();
+        let found = payloads.get(&name).and_then(|content| content.get(offset as usize..)?.get(..buffer.len()));
+        found.map(|found| buffer.copy_from_slice(found)).ok_or(FileError::Other("missing or too short".into()))
+    }
+
     fn defer(&mut self, _bytes: usize) -> bool {
         self.is_stalled || self.is_deferred
     }
@@ -86,6 +105,7 @@ impl WalFiles for MemoryFiles {
 
     fn remove(&mut self, segment: u64) {
         self.files.lock().unwrap().remove(&segment);
+        self.payloads.lock().unwrap().retain(|name, _| name.segment != segment);
     }
 
     fn quarantine(&mut self, segment: u64, _reason: &str) {

@@ -6,6 +6,7 @@
 mod files;
 #[cfg(test)]
 pub(crate) mod memory;
+mod payloads;
 mod pending;
 mod record;
 mod recovery;
@@ -16,6 +17,7 @@ mod tests;
 mod writer;
 
 pub use files::{FileError, SegmentChange, WalExtent, WalFiles};
+pub use payloads::{PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
 pub use record::{encode_record, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
 pub use segment::PREAMBLE_BYTES;

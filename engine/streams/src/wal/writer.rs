@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use super::files::{FileError, WalExtent, WalFiles};
+use super::payloads::{self, PayloadFile, PayloadRef};
 use super::pending::PendingRecords;
 use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
 use super::scrub::Scrub;
 use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES};
+use crate::formats::PayloadFileName;
 
 /// Maximum delay before a sync marker records how much of the segment is durable.
 const SYNC_MARKER_NS: u64 = 50_000_000;
@@ -42,6 +44,7 @@ struct Segment {
 struct Written {
     position: LogPosition,
     bytes: u32,
+    payload_bytes: usize,
     chain: u32,
     is_synced: bool,
 }
@@ -81,6 +84,12 @@ pub struct Wal<F> {
     rotate_pending: bool,
     /// Encoded records not yet written.
     pending: PendingRecords,
+    /// The payload files that those records refer to. Their segment is not known yet.
+    pending_payloads: Vec<PayloadFile>,
+    next_payload_number: u32,
+    /// The size of the active segment's payload files. They count against its capacity, so that they are removed as
+    /// soon as records of that size would be.
+    payload_bytes: u64,
     /// Size of the last failed write.
     failed_bytes: usize,
     markers_written: u32,
@@ -125,6 +134,9 @@ impl<F: WalFiles> Wal<F> {
             in_flight: None,
             rotate_pending: false,
             pending: PendingRecords::default(),
+            pending_payloads: Vec::new(),
+            next_payload_number: 0,
+            payload_bytes: 0,
             failed_bytes: 0,
             markers_written: 0,
             finished: false,
@@ -160,6 +172,25 @@ impl<F: WalFiles> Wal<F> {
         let at = self.pending.len() as u32;
         self.pending.push_shared(record, body);
         at
+    }
+
+    /// Returns whether the next sync can write payload files. After a failure it must need no more than reserved space.
+    pub fn accepts_payloads(&self) -> bool {
+        self.sync_interval_ns == 0 && self.space_error().is_none() && self.files.accepts_payloads()
+    }
+
+    /// Adds a payload file to the next sync, and returns its number within the segment that `sync` will return.
+    pub fn add_payload_file(&mut self, content: Arc<Vec<u8>>) -> u32 {
+        let number = self.next_payload_number;
+        self.next_payload_number = number.wrapping_add(1);
+        self.pending_payloads.push(PayloadFile { name: PayloadFileName { segment: 0, number }, content });
+        number
+    }
+
+    /// Like `append`, for a record whose `parts` are in the payload file with this `number`. There must be at least one.
+    pub fn append_external(&mut self, record: &Record<'_>, number: u32, parts: &[PayloadRef]) -> u32 {
+        let (kind, body) = payloads::externalize(record, number, parts);
+        self.append(&Record { kind, body: &body, ..*record })
     }
 
     /// Buffers the complete records that `encode` writes.
@@ -206,9 +237,10 @@ impl<F: WalFiles> Wal<F> {
         table: impl FnOnce(&mut Vec<u8>),
     ) -> Result<LogPosition, FileError> {
         let bytes = self.pending.len();
-        let is_deferred = bytes > 0 && self.defer(bytes);
+        let is_deferred = bytes > 0 && self.defer(bytes + self.pending_payload_bytes());
         let written = self.write(now_ns, must_sync, table);
         self.pending.clear();
+        self.pending_payloads.clear();
         match written {
             Ok(written) if is_deferred => {
                 self.submit(InFlight::Records(written));
@@ -222,6 +254,10 @@ impl<F: WalFiles> Wal<F> {
         }
     }
 
+    fn pending_payload_bytes(&self) -> usize {
+        self.pending_payloads.iter().map(|file| file.content.len()).sum()
+    }
+
     /// Returns whether the storage is writing in the background.
     pub fn is_writing(&self) -> bool {
         self.in_flight.is_some()
@@ -230,7 +266,7 @@ impl<F: WalFiles> Wal<F> {
     /// Returns the size of the records that are being written in the background.
     pub fn writing_bytes(&self) -> usize {
         match &self.in_flight {
-            Some(InFlight::Records(written)) => written.bytes as usize,
+            Some(InFlight::Records(written)) => written.bytes as usize + written.payload_bytes,
             _ => 0,
         }
     }
@@ -263,6 +299,7 @@ impl<F: WalFiles> Wal<F> {
     fn on_written(&mut self, written: Written, now_ns: u64) -> LogPosition {
         (self.fault, self.failed_bytes, self.closed) = (None, 0, false);
         (self.chain, self.end) = (written.chain, written.position.offset + written.bytes);
+        self.payload_bytes += written.payload_bytes as u64;
         if written.is_synced {
             self.synced_ns = now_ns;
             self.on_synced();
@@ -313,6 +350,10 @@ impl<F: WalFiles> Wal<F> {
         let chain = self.pending.write_checksums(seed, after_table, self.durable_end, chain);
         // A failure from here on leaves the segment in an unknown state.
         self.closed = true;
+        if !self.pending_payloads.is_empty() {
+            self.pending_payloads.iter_mut().for_each(|file| file.name.segment = number);
+            self.files.write_payloads(&self.pending_payloads)?;
+        }
         if !table_bytes.is_empty() {
             self.files.write(number, u64::from(start), &table_bytes)?;
         }
@@ -325,12 +366,13 @@ impl<F: WalFiles> Wal<F> {
             self.files.sync(number)?;
         }
         let position = LogPosition { segment: number, offset: after_table };
-        Ok(Written { position, bytes: self.pending.len() as u32, chain, is_synced: sync_now })
+        let (bytes, payload_bytes) = (self.pending.len() as u32, self.pending_payload_bytes());
+        Ok(Written { position, bytes, payload_bytes, chain, is_synced: sync_now })
     }
 
     fn has_room(&mut self, bytes: usize) -> bool {
         let (number, end) = (self.before_newest(0).unwrap_or(0), u64::from(self.end));
-        end + bytes as u64 <= self.capacity && self.files.has_room(number, end, bytes)
+        end + self.payload_bytes + bytes as u64 <= self.capacity && self.files.has_room(number, end, bytes)
     }
 
     /// Closes the active segment and starts one that can hold `bytes`.
@@ -384,7 +426,7 @@ impl<F: WalFiles> Wal<F> {
         }
         self.segments.push_back(Segment { number, refs: 0, end: PREAMBLE_BYTES as u32 });
         self.header = Some(header);
-        self.capacity = capacity;
+        (self.capacity, self.payload_bytes) = (capacity, 0);
         (self.end, self.durable_end) = (PREAMBLE_BYTES as u32, PREAMBLE_BYTES as u32);
         (self.markers_written, self.marked) = (0, PREAMBLE_BYTES as u32);
         (self.closed, self.rotate_pending) = (false, false);
@@ -416,7 +458,7 @@ impl<F: WalFiles> Wal<F> {
 
     /// Preallocates the next segment once the active one is half full.
     pub fn prepare_next_segment(&mut self, now_ns: u64) {
-        let half_full = u64::from(self.end) > self.capacity / 2;
+        let half_full = u64::from(self.end) + self.payload_bytes > self.capacity / 2;
         let is_due = match self.space_error {
             None => !self.closed && half_full,
             // Publishes are rejected until this succeeds, so no write would reopen a closed segment.
@@ -481,7 +523,11 @@ impl<F: WalFiles> Wal<F> {
         let mut bytes = vec![0; encoded_size(body_bytes as usize)];
         let read = self.files.read(position.segment, u64::from(position.offset), &mut bytes).ok()?;
         let seed = ChecksumSeed::new(self.id, position.segment);
-        let length = seed.verify(&bytes[..read], position.offset)?.record.body.len();
+        let record = seed.verify(&bytes[..read], position.offset)?.record;
+        if payloads::is_external(&record) {
+            return payloads::resolve(&mut self.files, position.segment, record.body);
+        }
+        let length = record.body.len();
         bytes.drain(..HEADER_BYTES);
         bytes.truncate(length);
         Some(bytes)

@@ -85,6 +85,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Limit on the loaded indexes of file streams; 0 means a thirty-second of the machine's memory, up to 64 MiB."""
     engine_threads: int = 0
     """Engine threads per router; 0 means two, or one on a single-CPU machine."""
+    stream_workers: int = 0
+    """Threads that apply entries and deliver messages; 0 means half of the CPU limit, from 1 to 8."""
     data_dir: str = ""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""

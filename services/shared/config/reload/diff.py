@@ -249,6 +249,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
     ("fleet index_cache_bytes", lambda options: str(options.fleet.index_cache_bytes)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
+    ("fleet stream_workers", lambda options: str(options.fleet.stream_workers)),
     ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
     ("fleet account_server", _account_server),
     ("fleet data_dir", lambda options: options.fleet.data_dir),

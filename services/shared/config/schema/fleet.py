@@ -51,10 +51,10 @@ def _size_or_automatic(entry: Entry) -> int:
     return size
 
 
-def _engine_threads(entry: Entry) -> int:
+def _threads_or_automatic(entry: Entry) -> int:
     count = integer(entry)
     if not 0 <= count <= ENGINE_THREADS_MAX:
-        raise entry.error(f"engine_threads must be 1 to {ENGINE_THREADS_MAX}, or 0 for automatic, got {count}")
+        raise entry.error(f"{entry.key} must be 1 to {ENGINE_THREADS_MAX}, or 0 for automatic, got {count}")
     return count
 
 
@@ -106,7 +106,8 @@ _RULES: Final = table(
     ("routers", "routers", _routers),
     ("pending_bytes_max", "pending_bytes_max", _size_or_automatic),
     ("index_cache_bytes", "index_cache_bytes", _size_or_automatic),
-    ("engine_threads", "engine_threads", _engine_threads),
+    ("engine_threads", "engine_threads", _threads_or_automatic),
+    ("stream_workers", "stream_workers", _threads_or_automatic),
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),
     ("auto_finalize", "auto_finalize", boolean),

@@ -1,8 +1,8 @@
-"""Memory limit detection."""
+"""Memory and CPU limit detection."""
 
 import pytest
 
-from services.shared.process.resource_limits import memory_bytes
+from services.shared.process.resource_limits import cpu_limit, memory_bytes
 
 
 @pytest.mark.parametrize(
@@ -15,3 +15,21 @@ def test_lowest_memory_limit_wins(tmp_path, monkeypatch, line, file, variable, m
         (tmp_path / name).write_text(text)
     monkeypatch.setenv("GOMEMLIMIT", variable)
     assert memory_bytes(str(tmp_path)) == mebibytes << 20
+
+
+@pytest.mark.parametrize(
+    ("line", "files", "limit"),
+    [
+        ("0::/pod/app", {"pod/cpu.max": "250000 100000", "pod/app/cpu.max": "max 100000"}, 3),
+        ("0::/", {"cpu.max": "10000 100000"}, 1),
+        ("0::/", {"cpu.max": "9900000 100000"}, 16),
+        ("3:cpu,cpuacct:/", {"cpu/cpu.cfs_quota_us": "400000", "cpu/cpu.cfs_period_us": "100000"}, 4),
+        ("3:cpu,cpuacct:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 16),
+    ],
+)
+def test_cpu_limit_follows_the_quota_and_the_cores(tmp_path, monkeypatch, line, files, limit):
+    for name, text in {"proc/self/cgroup": line, **{f"sys/fs/cgroup/{name}": files[name] for name in files}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    monkeypatch.setattr("os.sched_getaffinity", lambda _: set(range(16)))
+    assert cpu_limit(str(tmp_path)) == limit

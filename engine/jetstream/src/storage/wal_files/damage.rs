@@ -55,7 +55,8 @@ impl WalDir {
     }
 
     fn find_change(&mut self, number: u64) -> io::Result<Option<SegmentChange>> {
-        let (is_lost, is_writing) = (self.is_lost(number)?, self.writing_for().is_some());
+        let is_lost = self.is_lost(number)? || self.payloads.lacks_file(&self.directory, number);
+        let is_writing = self.writing_for().is_some();
         let segment = self.segment(number)?;
         let current = Watch::seen(&segment.content.file().metadata()?);
         let (watch, change) = match segment.watch {

@@ -8,9 +8,13 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use natsfleet_streams::wal::PayloadFile;
+
+use super::payloads;
 
 /// Alignment of the offset, length and memory of a direct write.
 pub(super) const BLOCK_BYTES: usize = 4096;
@@ -43,6 +47,7 @@ impl AlignedBytes {
 #[derive(Debug)]
 pub(super) enum Operation {
     Write { file: Arc<File>, position: u64, bytes: AlignedBytes },
+    WritePayloads { directory: PathBuf, files: Vec<PayloadFile> },
     SyncData(Arc<File>),
     SyncAll(Arc<File>),
 }
@@ -52,6 +57,7 @@ impl Operation {
     fn perform(self, since: Instant) -> io::Result<Option<Duration>> {
         match self {
             Self::Write { file, position, bytes } => write(&file, position, bytes.as_slice()).map(|()| None),
+            Self::WritePayloads { directory, files } => payloads::write_files(&directory, &files).map(|()| None),
             Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
             Self::SyncAll(file) => file.sync_all().map(|()| None),
         }

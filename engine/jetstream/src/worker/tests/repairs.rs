@@ -16,12 +16,6 @@ impl Cluster {
         (cluster, placement)
     }
 
-    fn restart(&mut self, node: u32, placement: &Placement, config: &str) {
-        self.kill(node);
-        self.start(node);
-        self.open(node, placement, config);
-    }
-
     fn block_path(&self, node: u32) -> PathBuf {
         self.store_dir(node).join(format!("streams/{GROUP}/0.blk"))
     }

@@ -1,0 +1,63 @@
+//! The steps that stream workers run in parallel: applying entries and delivering messages.
+
+use std::sync::Arc;
+
+use natsfleet_streams::stream::{Digest, Effects};
+
+use crate::replicas::replica::Replica;
+use crate::replicas::workers::Task;
+
+/// A committed entry of a stream.
+pub(crate) struct Entry {
+    pub index: u64,
+    pub data: Arc<Vec<u8>>,
+}
+
+/// Applies consecutive entries of a stream, except those that it has applied before.
+pub(crate) struct Apply {
+    pub group: u32,
+    pub entries: Vec<Entry>,
+    /// The digests that the entries have produced.
+    pub digests: Vec<Digest>,
+}
+
+impl Task for Apply {
+    fn group(&self) -> u32 {
+        self.group
+    }
+
+    fn bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.data.len()).sum()
+    }
+
+    fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+        let stream = replica.stream_mut();
+        for Entry { index, data } in &self.entries {
+            if stream.applied() < *index {
+                stream.apply(*index, data, effects);
+            }
+            self.digests.extend(stream.last_scan().filter(|digest| digest.entry == stream.applied()));
+        }
+    }
+}
+
+/// Delivers messages to the consumers of a stream, if this node leads it.
+pub(super) struct Deliver {
+    pub group: u32,
+    pub now_ns: i64,
+    pub expected_bytes: usize,
+}
+
+impl Task for Deliver {
+    fn group(&self) -> u32 {
+        self.group
+    }
+
+    fn bytes(&self) -> usize {
+        self.expected_bytes
+    }
+
+    fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+        replica.deliver(self.now_ns, effects);
+    }
+}

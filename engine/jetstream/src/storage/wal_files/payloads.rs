@@ -1,0 +1,101 @@
+//! The payload files in the WAL's directory (ADR-0053).
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use natsfleet_streams::formats::PayloadFileName;
+use natsfleet_streams::wal::PayloadFile;
+
+use super::output::Operation;
+use super::{WalDir, FILE_MODE};
+use crate::storage::background::start_writeback;
+
+/// The disk writes one piece of a file while the next is copied to the page cache.
+const PIECE_BYTES: usize = 1 << 20;
+/// A payload file needs a descriptor and space that are not reserved. After a failure, the WAL does without for this long.
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// The payload files that this process has written and not removed.
+#[derive(Debug, Default)]
+pub(super) struct Payloads {
+    durable: BTreeSet<PayloadFileName>,
+    /// The files of the write that is queued or in flight.
+    writing: Vec<PayloadFileName>,
+    failed_at: Option<Instant>,
+}
+
+impl Payloads {
+    pub(super) fn is_paused(&self) -> bool {
+        self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < PAUSE)
+    }
+
+    pub(super) fn on_write_ended(&mut self, is_durable: bool) {
+        if is_durable {
+            self.durable.extend(self.writing.drain(..));
+        } else if !std::mem::take(&mut self.writing).is_empty() {
+            self.failed_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether a file that the records of `segment` need has been deleted.
+    pub(super) fn lacks_file(&self, directory: &Path, segment: u64) -> bool {
+        let mut names = self.durable.iter().filter(|name| name.segment == segment);
+        names.any(|name| directory.join(name.to_string()).try_exists().is_ok_and(|exists| !exists))
+    }
+}
+
+/// Creates the files and makes their content durable. They go through the page cache, where consumers then find them.
+pub(super) fn write_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()> {
+    let mut written = Vec::new();
+    for PayloadFile { name, content } in files {
+        let file =
+            OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
+        for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
+            file.write_all_at(piece, offset)?;
+            start_writeback(&file, offset..offset + piece.len() as u64);
+        }
+        written.push(file);
+    }
+    written.iter().try_for_each(File::sync_data)
+}
+
+/// Fills `into` from `offset` of a payload file in `directory`.
+pub(crate) fn read_payloads(directory: &Path, name: PayloadFileName, offset: u64, into: &mut [u8]) -> io::Result<()> {
+    File::open(directory.join(name.to_string()))?.read_exact_at(into, offset)
+}
+
+impl WalDir {
+    pub(super) fn queue_payloads(&mut self, files: &[PayloadFile]) {
+        self.payloads.writing.extend(files.iter().map(|file| file.name));
+        self.observe_write(files.iter().map(|file| file.content.len()).sum());
+        self.queued.push(Operation::WritePayloads { directory: self.directory.clone(), files: files.to_vec() });
+        self.queued.push(Operation::SyncAll(Arc::clone(&self.directory_handle)));
+    }
+
+    pub(super) fn list_payloads(&self) -> io::Result<Vec<PayloadFileName>> {
+        let entries = fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()?;
+        Ok(entries.iter().filter_map(|entry| PayloadFileName::parse(entry.file_name().to_str()?)).collect())
+    }
+
+    /// Removes the payload files whose segment is gone, also those that a crash has left.
+    pub(super) fn remove_unused_payloads(&mut self) -> io::Result<()> {
+        self.payloads.durable.retain(|name| self.open.contains_key(&name.segment));
+        let mut removed = Vec::new();
+        for name in self.list_payloads()? {
+            if !self.open.contains_key(&name.segment) && !self.path(name.segment).try_exists()? {
+                let path = self.directory.join(name.to_string());
+                removed.extend(File::open(&path));
+                fs::remove_file(path)?;
+            }
+        }
+        if !removed.is_empty() {
+            self.close_removed(removed);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Large payloads that the WAL writes as the stream's blocks.
+
+use std::os::unix::fs::MetadataExt;
+
+use natsfleet_streams::formats::PAYLOAD_FILES_FORMAT;
+
+use super::*;
+
+/// A batch is large enough for one payload file.
+const BATCH: usize = 48;
+
+fn payload(seq: usize) -> Vec<u8> {
+    format!("<{seq:06}>").repeat(8 << 10).into_bytes()
+}
+
+impl Cluster {
+    fn finalized(count: u32, config: &str) -> (Self, Placement) {
+        let (mut cluster, placement) = Self::with(count, config);
+        for node in 1..=count {
+            cluster.worker(node).submit(Operation::SetFormat { version: PAYLOAD_FILES_FORMAT }, 0);
+        }
+        cluster.publish_numbered(1..=1);
+        (cluster, placement)
+    }
+
+    /// Publishes the payloads of these sequences within one iteration.
+    fn publish_numbered(&mut self, seqs: std::ops::RangeInclusive<usize>) {
+        let node = self.leader(GROUP);
+        self.sent.clear();
+        seqs.clone().for_each(|seq| self.client_send(node, InboundKind::Publish, "a", &payload(seq)));
+        self.wait_for("the responses", |cluster| cluster.sent.len() == seqs.clone().count());
+    }
+
+    fn files(&self, node: u32, directory: &str, extension: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.store_dir(node).join(directory)).into_iter().flatten();
+        entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension() == Some(extension.as_ref())).collect()
+    }
+
+    fn payload_files(&self, node: u32) -> Vec<PathBuf> {
+        self.files(node, "log", "payloads")
+    }
+
+    fn shared_blocks(&self, node: u32) -> usize {
+        let blocks = self.files(node, &format!("streams/{GROUP}"), "blk");
+        blocks.iter().filter(|path| fs::metadata(path).unwrap().nlink() == 2).count()
+    }
+
+    /// Returns whether a segment, a payload file or a block holds a part of a payload.
+    fn has_on_disk(&self, directory: &str, extension: &str, seq: usize) -> bool {
+        let part = &payload(seq)[..16];
+        let contents = self.files(1, directory, extension).into_iter().map(|path| fs::read(path).unwrap());
+        contents.into_iter().any(|content| content.windows(part.len()).any(|window| window == part))
+    }
+
+    fn expect_payloads(&mut self, node: u32, seqs: impl Iterator<Item = usize> + Clone) {
+        self.wait_for("the messages", |cluster| cluster.messages(node) == seqs.clone().count() as u64);
+        let mut archive = Vec::new();
+        let stream = self.worker(node).replicas.get_mut(GROUP).unwrap().stream_mut();
+        stream.archive(1, u64::MAX, usize::MAX, &mut archive).unwrap();
+        let mut rest = &archive[..];
+        for expected in seqs.map(payload) {
+            let at = rest.windows(16).position(|window| window == &expected[..16]).unwrap();
+            assert!(rest[at..].starts_with(&expected));
+            rest = &rest[at + expected.len()..];
+        }
+    }
+}
+
+#[test]
+fn large_batch_is_written_once_and_replayed_from_its_payload_file() {
+    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    cluster.publish_numbered(2..=BATCH);
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 1));
+    assert!(cluster.has_on_disk("log", "log", 1) && !cluster.has_on_disk("log", "log", 2));
+    cluster.publish_numbered(BATCH + 1..=BATCH + 1);
+    for is_checkpointed in [false, false, true] {
+        if is_checkpointed {
+            cluster.checkpoint(1);
+        }
+        cluster.restart(1, &placement, CONFIG);
+        cluster.expect_payloads(1, 1..=BATCH + 1);
+    }
+    assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+}
+
+#[test]
+fn store_that_is_not_finalized_gets_no_payload_files() {
+    let (mut cluster, _) = Cluster::with_stream(1);
+    cluster.worker(1).submit(Operation::SetFormat { version: PAYLOAD_FILES_FORMAT - 1 }, 0);
+    cluster.publish_numbered(1..=1);
+    cluster.publish_numbered(2..=BATCH);
+    assert!(cluster.payload_files(1).is_empty() && cluster.has_on_disk("log", "log", 2));
+}
+
+#[test]
+fn batch_with_refused_messages_is_stored_as_usual() {
+    let config = r#"{"name":"S","subjects":["a"],"max_msgs":20,"discard":"new"}"#;
+    let (mut cluster, placement) = Cluster::finalized(1, config);
+    cluster.publish_numbered(2..=BATCH);
+    assert_eq!((cluster.payload_files(1).len(), cluster.shared_blocks(1)), (1, 0));
+    cluster.expect_payloads(1, 1..=20);
+    assert!(!cluster.has_on_disk(&format!("streams/{GROUP}"), "blk", 21));
+    cluster.restart(1, &placement, config);
+    cluster.expect_payloads(1, 1..=20);
+}
+
+#[test]
+fn follower_catches_up_from_the_payload_files_of_a_restarted_leader() {
+    let (mut cluster, placement) = Cluster::finalized(3, CONFIG);
+    let behind = cluster.leader(GROUP) % 3 + 1;
+    cluster.kill(behind);
+    cluster.publish_numbered(2..=BATCH);
+    assert!((1..=3).any(|node| cluster.shared_blocks(node) == 1));
+    (1..=3).for_each(|node| cluster.restart(node, &placement, CONFIG));
+    (1..=3).for_each(|node| cluster.expect_payloads(node, 1..=BATCH));
+    assert_eq!([cluster.hash(2), cluster.hash(3)], [cluster.hash(1); 2]);
+}
+
+#[test]
+fn secure_delete_leaves_the_log_readable_and_then_removes_the_payload_file() {
+    for crashes in [false, true] {
+        let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+        cluster.publish_numbered(2..=BATCH);
+        cluster.worker(1).submit_command(r#"{"delete_message":{"seq":7}}"#, 7);
+        cluster.wait_for("the deletion", |cluster| cluster.messages(1) < BATCH as u64);
+        if crashes {
+            cluster.restart(1, &placement, CONFIG);
+        }
+        cluster.wait_for("the payload file to be removed", |cluster| cluster.payload_files(1).is_empty());
+        assert!(!cluster.has_on_disk(&format!("streams/{GROUP}"), "blk", 7));
+        cluster.restart(1, &placement, CONFIG);
+        cluster.expect_payloads(1, (1..=BATCH).filter(|seq| *seq != 7));
+        assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+    }
+}
+
+#[test]
+fn replica_with_a_damaged_or_missing_payload_file_recovers_from_the_others() {
+    for is_removed in [false, true] {
+        let (mut cluster, placement) = Cluster::finalized(3, CONFIG);
+        cluster.publish_numbered(2..=BATCH);
+        let node = cluster.leader(GROUP);
+        cluster.kill(node);
+        let path = cluster.payload_files(node).remove(0);
+        let mut content = fs::read(&path).unwrap();
+        content[1 << 20] ^= 1;
+        if is_removed { fs::remove_file(path) } else { fs::write(path, content) }.unwrap();
+        cluster.restart(node, &placement, CONFIG);
+        cluster.expect_payloads(node, 1..=BATCH);
+    }
+}
+
+#[test]
+fn single_replica_reports_a_damaged_payload_file() {
+    let (mut cluster, placement) = Cluster::finalized(1, CONFIG);
+    cluster.publish_numbered(2..=BATCH);
+    cluster.kill(1);
+    let path = cluster.payload_files(1).remove(0);
+    let mut content = fs::read(&path).unwrap();
+    content[1 << 20] ^= 1;
+    fs::write(path, content).unwrap();
+    cluster.restart(1, &placement, CONFIG);
+    cluster.wait_for("the loss", |cluster| cluster.warnings().iter().any(|text| text.ends_with("are lost")));
+    assert!(cluster.warnings()[0].contains("or in a payload file"), "{:?}", cluster.warnings());
+    cluster.wait_for("the other entries", |cluster| cluster.messages(1) >= BATCH as u64 - 5);
+    assert!(cluster.messages(1) < BATCH as u64);
+}
