@@ -36,17 +36,19 @@ def fdatasync_seconds(directory: Path) -> float:
     return statistics.median(seconds)
 
 
-def synced_bytes_per_second(directory: Path) -> float:
-    """Return the median rate of writing a new file of 64 MiB with an fdatasync after every 8 MiB."""
+def synced_bytes_per_second(
+    directory: Path, *, size: int = _APPENDS * _APPEND_BYTES, runs: int = _APPEND_RUNS
+) -> float:
+    """Return the median rate of writing a new file of `size` bytes with an fdatasync after every 8 MiB."""
     data, rates = os.urandom(_APPEND_BYTES), []
-    for _ in range(_APPEND_RUNS):
+    for _ in range(runs):
         with tempfile.TemporaryFile(dir=directory) as file:
             begin = time.perf_counter()
-            for _ in range(_APPENDS):
+            for _ in range(size // _APPEND_BYTES):
                 file.write(data)
                 file.flush()
                 os.fdatasync(file.fileno())
-            rates.append(_APPENDS * _APPEND_BYTES / (time.perf_counter() - begin))
+            rates.append(size / (time.perf_counter() - begin))
     return statistics.median(rates)
 
 

@@ -145,6 +145,12 @@ class Server:
 
     def write_config(self, config: str) -> None:
         """Replace the configuration file, for example before a reload. `$FOLDER` expands to the server's directory."""
+        if (
+            self.kind is ServerKind.NATSFLEET
+            and (workers := os.environ.get("STREAM_WORKERS"))
+            and "stream_workers" not in config
+        ):
+            config += f"\nfleet {{ stream_workers: {workers} }}\n"
         self.config_path.write_text(self.fixed_lines + config.replace("$FOLDER", str(self.folder)))
 
     @property

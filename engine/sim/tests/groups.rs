@@ -100,7 +100,7 @@ fn fixed_seed_range_passes() {
         "{sum:?}"
     );
     assert!(sum.replica_reads as u64 > 50 * EXTRA_SEEDS, "{sum:?}");
-    assert!(sum.durability_checks as u64 > EXTRA_SEEDS, "{sum:?}");
+    assert!(sum.durability_checks as u64 > EXTRA_SEEDS && sum.payload_files as u64 > EXTRA_SEEDS, "{sum:?}");
 }
 
 #[test]

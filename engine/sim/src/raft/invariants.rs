@@ -24,6 +24,7 @@ pub struct InvariantChecker {
     pub reads_done: usize,
     pub elections: usize,
     pub snapshots: usize,
+    pub payload_files: usize,
     /// Completed membership changes.
     pub membership_changes: Vec<Membership>,
     /// Index and term of entries just applied for the first time, and so acknowledged.

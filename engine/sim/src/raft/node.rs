@@ -326,6 +326,7 @@ impl Node {
         for (group, file) in ready.payload_files {
             if let Some(real) = self.streams.get_mut(&group).and_then(|stream| stream.real.as_mut()) {
                 real.confirm_block(file);
+                checker.payload_files += 1;
             }
         }
         for CommittedEntry { group, index, term, data } in

@@ -64,6 +64,8 @@ pub struct Outcome {
     pub fenced: usize,
     /// Snapshots installed.
     pub snapshots: usize,
+    /// Payload files that became durable.
+    pub payload_files: usize,
     /// Completed membership changes.
     pub membership_changes: usize,
     /// Longest time that a group took to get a leader after healing.
@@ -89,6 +91,7 @@ impl Outcome {
         self.corruptions += other.corruptions;
         self.fenced += other.fenced;
         self.snapshots += other.snapshots;
+        self.payload_files += other.payload_files;
         self.membership_changes += other.membership_changes;
         self.leader_ms = self.leader_ms.max(other.leader_ms);
         self.durability_checks += other.durability_checks;
@@ -178,6 +181,7 @@ pub fn simulate(seed: u64, config: SimConfig) -> Result<Outcome, Failure> {
     world.outcome.elections = checker.elections;
     world.outcome.reads = checker.reads_done;
     world.outcome.snapshots = checker.snapshots;
+    world.outcome.payload_files = checker.payload_files;
     world.outcome.fenced = world.nodes.iter().map(|node| node.fenced).sum();
     Ok(world.outcome)
 }
