@@ -2,14 +2,16 @@
 
     python -m bench.monitoring_load [--server ours|theirs] [--connections 5000] [--subscriptions 10]
                                     [--path '/connz?subs=1&limit=1024'] [--pause 1.0] [--rounds 30]
+                                    [--streams 0] [--browser]
 
 One connection sends 1,000 messages per second to another. Rounds with and without an HTTP poller alternate, and their
-medians are compared.
+medians are compared. `--browser` also times the pages of the console in Chromium.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import resource
 import socket
 import statistics
@@ -20,12 +22,21 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import trio
+
 from bench.comparison.topologies import HOST
+from bench.kit.api_client import ApiClient
 from bench.kit.prerequisites import find_nats_server, our_command
 from bench.kit.servers import LaunchSpec, Server, free_port
+from tests.kit.browser import browser
 
 ROUND_SECONDS = 3.0
 _GAP_SECONDS = 0.001
+_PAGES = (
+    *("overview", "overview", "accounts", "account&account=$G", "stream&account=$G&stream=S7"),
+    *("streams", "streams&sort=bytes", "streams&search=77", "streams&offset=9950"),
+    *("connections", "connections&sort=subs", "connections&search=many", "connections&offset=4950"),
+)
 _POLLER = """
 import http.client, sys, time
 host, port, path, pause, seconds = sys.argv[1], int(sys.argv[2]), sys.argv[3], float(sys.argv[4]), float(sys.argv[5])
@@ -111,6 +122,8 @@ def main() -> None:
     parser.add_argument("--server", choices=["ours", "theirs"], default="ours")
     parser.add_argument("--connections", type=int, default=5000)
     parser.add_argument("--subscriptions", type=int, default=10, help="subscriptions per connection")
+    parser.add_argument("--streams", type=int, default=0, help="streams to create, each with a consumer")
+    parser.add_argument("--browser", action="store_true", help="also time the pages of the console")
     parser.add_argument("--path", default="/connz?subs=1&limit=1024")
     parser.add_argument("--pause", type=float, default=1.0, help="seconds between a response and the next request")
     parser.add_argument("--rounds", type=int, default=30, help="results vary by about 10%% with fewer than 30")
@@ -121,7 +134,8 @@ def main() -> None:
     port = free_port()
     with tempfile.TemporaryDirectory() as name:
         settings = Path(name, "server.conf")
-        settings.write_text('ping_interval: "1h"\n')  # the idle clients never send PONG
+        jetstream = f'jetstream {{ store_dir: "{name}" }}\n' if arguments.streams else ""
+        settings.write_text(f'ping_interval: "1h"\n{jetstream}')  # the idle clients never send PONG
         launch = LaunchSpec(
             label=arguments.server, command=(*command, "-c", str(settings), "-m", str(port)), directory=Path(name)
         )
@@ -129,12 +143,35 @@ def main() -> None:
             run(server, port, arguments)
 
 
+def create_streams(server: Server, count: int) -> None:
+    """Create streams with one consumer each."""
+    with ApiClient(server.load_port) as client:
+        for name in (f"S{number}" for number in range(count)):
+            client.request_until_accepted(f"STREAM.CREATE.{name}", json.dumps({"name": name}))
+            consumer = {"stream_name": name, "config": {"durable_name": "C", "ack_policy": "explicit"}}
+            client.request_until_accepted(f"CONSUMER.CREATE.{name}.C", json.dumps(consumer))
+
+
+async def time_pages(port: int) -> None:
+    """Print how long each page takes from the navigation until it is drawn, after the monitor's cache has expired."""
+    with tempfile.TemporaryDirectory() as profile:
+        async with browser(Path(profile)) as page:
+            for query in _PAGES:
+                await trio.sleep(1.5)
+                await page.open(f"http://{HOST}:{port}/ui?page={query}")
+                await page.wait_until("document.querySelector('section')")
+                print(f"{query:52} {await page.evaluate('performance.now()'):.0f} ms")
+
+
 def run(server: Server, port: int, arguments: argparse.Namespace) -> None:
     """Connect all clients, run the rounds and print the results."""
+    create_streams(server, arguments.streams)
     idle_clients = []
     for number in range(arguments.connections):
         lines = [b"SUB crowd.%d.%d %d\r\n" % (number, at, at + 1) for at in range(arguments.subscriptions)]
         idle_clients.append(connect(server, *lines))
+    if arguments.browser:
+        trio.run(time_pages, port)
     ends = connect(server), connect(server, b"SUB delay 1\r\n")
     poll_command = [sys.executable, "-c", _POLLER, HOST, str(port), arguments.path, str(arguments.pause)]
     run_round(server, ends, poll_command)  # warm-up

@@ -47,7 +47,7 @@ COPY deploy/edge /etc/natsfleet/edge
 VOLUME /var/lib/natsfleet
 EXPOSE 4222 6222 7422 8222
 # Check the readiness records. They need no monitoring port, and an open port does not show that every role is ready.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["natsfleet", "status", "--all"]
+HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["natsfleet", "status", "--all", "--roles-only"]
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["nats-server", "--config", "/etc/nats/nats-server.conf"]
 

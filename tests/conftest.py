@@ -167,3 +167,11 @@ async def dial_websocket() -> AsyncIterator[Dial]:
             return await stack.enter_async_context(websocket_client(server, **options))
 
         yield open_client
+
+
+@pytest.fixture
+def originals(tmp_path):
+    """An empty deployment of nats-servers."""
+    (tmp_path / "originals").mkdir()
+    with deployment(ServerKind.NATS_SERVER, tmp_path / "originals") as servers:
+        yield servers

@@ -12,7 +12,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222", job: "natsfleet"}
-            exp_annotations: {summary: "n1:8222 cannot be scraped."}
+            exp_annotations: {summary: "n1:8222 cannot be scraped.", runbook: "docs/runbook.md#nodedown"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_node_up{instance="n1:8222", node="n3"}', values: 1x20 0x40}
@@ -22,7 +22,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, node: "n3"}
-            exp_annotations: {summary: "Other nodes cannot reach n3."}
+            exp_annotations: {summary: "Other nodes cannot reach n3.", runbook: "docs/runbook.md#nodemissing"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_routes_unreachable{instance="n1:8222"}', values: 0x20 1x40}
@@ -32,7 +32,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 cannot connect a configured route."}
+            exp_annotations: {summary: "n1:8222 cannot connect a configured route.", runbook: "docs/runbook.md#routedown"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_healthy{instance="n1:8222"}', values: 1x20 0x40}
@@ -42,7 +42,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 is unhealthy; /healthz has the reason."}
+            exp_annotations: {summary: "n1:8222 is unhealthy; /healthz has the reason.", runbook: "docs/runbook.md#nodeunhealthy"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_process_start_time_seconds{instance="n1:8222", role="supervisor"}', values: 1x10 2x50}
@@ -53,7 +53,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222", role: "router"}
-            exp_annotations: {summary: "The router process of n1:8222 restarted; see the log."}
+            exp_annotations: {summary: "The router process of n1:8222 restarted; see the log.", runbook: "docs/runbook.md#rolerestarted"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_internal_errors_total{instance="n1:8222", role="router"}', values: 0x40 1x20}
@@ -63,7 +63,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222", role: "router"}
-            exp_annotations: {summary: "The router process of n1:8222 had an internal error; the log has the traceback."}
+            exp_annotations: {summary: "The router process of n1:8222 had an internal error; the log has the traceback.", runbook: "docs/runbook.md#internalerror"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_meta_quorum{instance="n1:8222"}', values: 1x20 0x40}
@@ -73,7 +73,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 has no meta leader; see /why/quorum."}
+            exp_annotations: {summary: "n1:8222 has no meta leader; see /why/quorum.", runbook: "docs/runbook.md#metaquorumlost"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_stream_quorum{instance="n1:8222", account="APP", stream="ORDERS"}', values: 1x20 0x40}
@@ -83,7 +83,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, account: "APP", stream: "ORDERS"}
-            exp_annotations: {summary: "Stream APP > ORDERS has no quorum from at least one node; see /why/quorum."}
+            exp_annotations: {summary: "Stream APP > ORDERS has no quorum from at least one node; see /why/quorum.", runbook: "docs/runbook.md#streamquorumlost"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_stream_replicas_missing{instance="n1:8222", account="APP", stream="ORDERS"}', values: 0x20 1x40}
@@ -93,7 +93,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS"}
-            exp_annotations: {summary: "Stream APP > ORDERS has fewer current replicas than configured."}
+            exp_annotations: {summary: "Stream APP > ORDERS has fewer current replicas than configured.", runbook: "docs/runbook.md#streamunderreplicated"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_stream_replica_lag_entries{instance="n1:8222", account="APP", stream="ORDERS", replica="n2"}', values: 9x20 5000x40}
@@ -103,7 +103,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS", replica: "n2"}
-            exp_annotations: {summary: "n2 is far behind in stream APP > ORDERS."}
+            exp_annotations: {summary: "n2 is far behind in stream APP > ORDERS.", runbook: "docs/runbook.md#replicalagging"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_elections_total{instance="n1:8222"}', values: 3x20 3+5x40}
@@ -114,7 +114,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 keeps winning elections; check the network and disks of its peers."}
+            exp_annotations: {summary: "n1:8222 keeps winning elections; check the network and disks of its peers.", runbook: "docs/runbook.md#frequentelections"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_recoveries_total{instance="n1:8222"}', values: 0x20 1x40}
@@ -124,7 +124,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 recovered a group after a lost quorum; its newest messages may be lost."}
+            exp_annotations: {summary: "n1:8222 recovered a group after a lost quorum; its newest messages may be lost.", runbook: "docs/runbook.md#quorumrecovered"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_lost_messages_total{instance="n1:8222"}', values: 0x20 1x40}
@@ -134,7 +134,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 has a stream that lost messages to damaged files; see lost in its stream info."}
+            exp_annotations: {summary: "n1:8222 has a stream that lost messages to damaged files; see lost in its stream info.", runbook: "docs/runbook.md#messageslost"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_damaged_replicas{instance="n1:8222"}', values: 0x20 1x40}
@@ -144,7 +144,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 has messages that it can neither read nor repair; check its disk and its peers."}
+            exp_annotations: {summary: "n1:8222 has messages that it can neither read nor repair; check its disk and its peers.", runbook: "docs/runbook.md#replicadamaged"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_repaired_messages_total{instance="n1:8222"}', values: 0x20 1x40}
@@ -154,7 +154,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 repaired damaged messages; check its disk."}
+            exp_annotations: {summary: "n1:8222 repaired damaged messages; check its disk.", runbook: "docs/runbook.md#messagesrepaired"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_quarantined_replicas{instance="n1:8222"}', values: 0x20 1x40}
@@ -164,7 +164,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 has files in quarantine; inspect them with natsfleet store."}
+            exp_annotations: {summary: "n1:8222 has files in quarantine; inspect them with natsfleet store.", runbook: "docs/runbook.md#replicaquarantined"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_storage_failing{instance="n1:8222"}', values: 0x20 1x40}
@@ -174,7 +174,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "The disk of n1:8222 is full, failing, slow or hung."}
+            exp_annotations: {summary: "The disk of n1:8222 is full, failing, slow or hung.", runbook: "docs/runbook.md#diskfull"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_disk_free_bytes{instance="n1:8222"}', values: 50x20 9x40}
@@ -185,7 +185,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "The disk of n1:8222 has less than 10 % free."}
+            exp_annotations: {summary: "The disk of n1:8222 has less than 10 % free.", runbook: "docs/runbook.md#disklow"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_fsync_seconds_bucket{instance="n1:8222", le="0.25"}', values: 0+10x20 200x40}
@@ -197,7 +197,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "The p99 fsync latency of n1:8222 is above 250 ms."}
+            exp_annotations: {summary: "The p99 fsync latency of n1:8222 is above 250 ms.", runbook: "docs/runbook.md#fsyncslow"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_wal_bytes{instance="n1:8222"}', values: 1e8x20 3e9x40}
@@ -207,7 +207,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "The WAL of n1:8222 is above 2 GiB; checkpoints are failing or too slow."}
+            exp_annotations: {summary: "The WAL of n1:8222 is above 2 GiB; checkpoints are failing or too slow.", runbook: "docs/runbook.md#wallarge"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_consumer_pending_messages{account="APP", stream="ORDERS", consumer="worker"}', values: 5x60}
@@ -220,7 +220,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS", consumer: "worker"}
-            exp_annotations: {summary: "The ack floor of APP > ORDERS > worker is not advancing; see /why/stall."}
+            exp_annotations: {summary: "The ack floor of APP > ORDERS > worker is not advancing; see /why/stall.", runbook: "docs/runbook.md#consumerstalled"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_stream_source_up{instance="n1:8222", account="APP", stream="ORDERS", origin="EVENTS"}', values: 1x20 0x40}
@@ -230,7 +230,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS", origin: "EVENTS"}
-            exp_annotations: {summary: "Stream APP > ORDERS receives no messages or heartbeats from its origin EVENTS."}
+            exp_annotations: {summary: "Stream APP > ORDERS receives no messages or heartbeats from its origin EVENTS.", runbook: "docs/runbook.md#sourcesilent"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_leafnode_connected{instance="n1:8222", account="APP", remote="edge"}', values: 1x5 stale}
@@ -241,7 +241,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", remote: "edge"}
-            exp_annotations: {summary: "Leafnode edge was connected within the last day but is now disconnected."}
+            exp_annotations: {summary: "Leafnode edge was connected within the last day but is now disconnected.", runbook: "docs/runbook.md#leafnodemissing"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_leafnode_remotes_connected{instance="n1:8222"}', values: 1x20 0x40}
@@ -252,7 +252,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 is disconnected from its hub."}
+            exp_annotations: {summary: "n1:8222 is disconnected from its hub.", runbook: "docs/runbook.md#hubunreachable"}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_expiry_time_seconds{instance="n1:8222", kind="certificate", name="hub.pem"}', values: 1211400x60}
@@ -262,4 +262,55 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, kind: "certificate", name: "hub.pem"}
-            exp_annotations: {summary: "The certificate hub.pem expires within 14 days."}
+            exp_annotations: {summary: "The certificate hub.pem expires within 14 days.", runbook: "docs/runbook.md#credentialexpiring"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_jetstream_disk_free_bytes{instance="n1:8222"}', values: 1000x20 980-20x40}
+    alert_rule_test:
+      - {alertname: NatsfleetDiskFillingUp, eval_time: 19m}
+      - alertname: NatsfleetDiskFillingUp
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "At its present rate, the disk of n1:8222 is full within four hours.", runbook: "docs/runbook.md#diskfillingup"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_stream_dead_letters_stuck{instance="n1:8222", account="A", stream="S"}', values: 0x20 3x40}
+    alert_rule_test:
+      - {alertname: NatsfleetDeadLettersStuck, eval_time: 19m}
+      - alertname: NatsfleetDeadLettersStuck
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "A", stream: "S"}
+            exp_annotations: {summary: "Stream A > S has dead letters that their stream does not store.", runbook: "docs/runbook.md#deadlettersstuck"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_login_failures_total{instance="n1:8222"}', values: 0x20 5+5x40}
+    alert_rule_test:
+      - {alertname: NatsfleetLoginsFailing, eval_time: 19m}
+      - alertname: NatsfleetLoginsFailing
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 keeps refusing logins.", runbook: "docs/runbook.md#loginsfailing"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_server_info{instance="n1:8222", cluster="C", version="1.0.0"}', values: 1x60}
+      - {series: 'natsfleet_server_info{instance="n2:8222", cluster="C", version="1.1.0"}', values: _x21 1x39}
+    alert_rule_test:
+      - {alertname: NatsfleetMixedVersions, eval_time: 19m}
+      - alertname: NatsfleetMixedVersions
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: "C"}
+            exp_annotations: {summary: "The nodes of cluster C run different versions.", runbook: "docs/runbook.md#mixedversions"}
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_jetstream_upgrade_unfinalized{instance="n1:8222"}', values: 0x20 1x10200}
+    alert_rule_test:
+      - {alertname: NatsfleetUpgradeNotFinalized, eval_time: 19m}
+      - alertname: NatsfleetUpgradeNotFinalized
+        eval_time: 169h
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 has kept an earlier stored format for a week.", runbook: "docs/runbook.md#upgradenotfinalized"}

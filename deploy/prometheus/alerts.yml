@@ -1,4 +1,5 @@
 # The rules assume that node, account and stream names are unique among the scraped servers.
+# `runbook` is a path in the natsfleet repository.
 groups:
   - name: natsfleet
     rules:
@@ -8,24 +9,28 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
+          runbook: docs/runbook.md#nodedown
       - alert: NatsfleetNodeMissing
         expr: min by (node) (natsfleet_jetstream_node_up) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Other nodes cannot reach {{ $labels.node }}."
+          runbook: docs/runbook.md#nodemissing
       - alert: NatsfleetRouteDown
         expr: natsfleet_routes_unreachable > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot connect a configured route."
+          runbook: docs/runbook.md#routedown
       - alert: NatsfleetNodeUnhealthy
         expr: natsfleet_healthy == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is unhealthy; /healthz has the reason."
+          runbook: docs/runbook.md#nodeunhealthy
       - alert: NatsfleetRoleRestarted
         expr: |
           changes(natsfleet_process_start_time_seconds[15m])
@@ -33,91 +38,107 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} restarted; see the log."
+          runbook: docs/runbook.md#rolerestarted
       - alert: NatsfleetInternalError
         expr: increase(natsfleet_internal_errors_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} had an internal error; the log has the traceback."
+          runbook: docs/runbook.md#internalerror
       - alert: NatsfleetMetaQuorumLost
         expr: natsfleet_jetstream_meta_quorum == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no meta leader; see /why/quorum."
+          runbook: docs/runbook.md#metaquorumlost
       - alert: NatsfleetStreamQuorumLost
         expr: min by (account, stream) (natsfleet_stream_quorum) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has no quorum from at least one node; see /why/quorum."
+          runbook: docs/runbook.md#streamquorumlost
       - alert: NatsfleetStreamUnderReplicated
         expr: max by (account, stream) (natsfleet_stream_replicas_missing) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has fewer current replicas than configured."
+          runbook: docs/runbook.md#streamunderreplicated
       - alert: NatsfleetReplicaLagging
         expr: max by (account, stream, replica) (natsfleet_stream_replica_lag_entries) > 1000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.replica }} is far behind in stream {{ $labels.account }} > {{ $labels.stream }}."
+          runbook: docs/runbook.md#replicalagging
       - alert: NatsfleetFrequentElections
         expr: increase(natsfleet_jetstream_elections_total[10m]) > 3 * (natsfleet_jetstream_streams + 1)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps winning elections; check the network and disks of its peers."
+          runbook: docs/runbook.md#frequentelections
       - alert: NatsfleetQuorumRecovered
         expr: increase(natsfleet_jetstream_recoveries_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} recovered a group after a lost quorum; its newest messages may be lost."
+          runbook: docs/runbook.md#quorumrecovered
       - alert: NatsfleetMessagesLost
         expr: increase(natsfleet_jetstream_lost_messages_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a stream that lost messages to damaged files; see lost in its stream info."
+          runbook: docs/runbook.md#messageslost
       - alert: NatsfleetReplicaDamaged
         expr: natsfleet_jetstream_damaged_replicas > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has messages that it can neither read nor repair; check its disk and its peers."
+          runbook: docs/runbook.md#replicadamaged
       - alert: NatsfleetMessagesRepaired
         expr: increase(natsfleet_jetstream_repaired_messages_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} repaired damaged messages; check its disk."
+          runbook: docs/runbook.md#messagesrepaired
       - alert: NatsfleetReplicaQuarantined
         expr: natsfleet_jetstream_quarantined_replicas > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has files in quarantine; inspect them with natsfleet store."
+          runbook: docs/runbook.md#replicaquarantined
       - alert: NatsfleetDiskFull
         expr: natsfleet_jetstream_storage_failing == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full, failing, slow or hung."
+          runbook: docs/runbook.md#diskfull
       - alert: NatsfleetDiskLow
         expr: natsfleet_jetstream_disk_free_bytes / natsfleet_jetstream_disk_bytes < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} has less than 10 % free."
+          runbook: docs/runbook.md#disklow
       - alert: NatsfleetFsyncSlow
         expr: histogram_quantile(0.99, rate(natsfleet_jetstream_fsync_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The p99 fsync latency of {{ $labels.instance }} is above 250 ms."
+          runbook: docs/runbook.md#fsyncslow
       - alert: NatsfleetWalLarge
         expr: natsfleet_jetstream_wal_bytes > 2 * 2^30
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The WAL of {{ $labels.instance }} is above 2 GiB; checkpoints are failing or too slow."
+          runbook: docs/runbook.md#wallarge
       - alert: NatsfleetConsumerStalled
         expr: |
           max by (account, stream, consumer) (
@@ -129,12 +150,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The ack floor of {{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }} is not advancing; see /why/stall."
+          runbook: docs/runbook.md#consumerstalled
       - alert: NatsfleetSourceSilent
         expr: min by (account, stream, origin, api) (natsfleet_stream_source_up) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Stream {{ $labels.account }} > {{ $labels.stream }} receives no messages or heartbeats from its origin {{ $labels.origin }}."
+          runbook: docs/runbook.md#sourcesilent
       - alert: NatsfleetLeafnodeMissing
         expr: |
           count by (account, remote) (last_over_time(natsfleet_leafnode_connected[1d]))
@@ -143,14 +166,54 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Leafnode {{ $labels.remote }} was connected within the last day but is now disconnected."
+          runbook: docs/runbook.md#leafnodemissing
       - alert: NatsfleetHubUnreachable
         expr: natsfleet_leafnode_remotes_connected < natsfleet_leafnode_remotes
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is disconnected from its hub."
+          runbook: docs/runbook.md#hubunreachable
       - alert: NatsfleetCredentialExpiring
         expr: min by (kind, name) (natsfleet_expiry_time_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} expires within 14 days."
+          runbook: docs/runbook.md#credentialexpiring
+      - alert: NatsfleetDiskFillingUp
+        expr: |
+          predict_linear(natsfleet_jetstream_disk_free_bytes[1h], 4 * 3600) < 0
+          and natsfleet_jetstream_disk_free_bytes offset 15m
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "At its present rate, the disk of {{ $labels.instance }} is full within four hours."
+          runbook: docs/runbook.md#diskfillingup
+      - alert: NatsfleetDeadLettersStuck
+        expr: max by (account, stream) (natsfleet_stream_dead_letters_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has dead letters that their stream does not store."
+          runbook: docs/runbook.md#deadlettersstuck
+      - alert: NatsfleetLoginsFailing
+        expr: increase(natsfleet_login_failures_total[5m]) >= 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing logins."
+          runbook: docs/runbook.md#loginsfailing
+      - alert: NatsfleetMixedVersions
+        expr: count by (cluster) (count by (cluster, version) (natsfleet_server_info{cluster!=""})) > 1
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of cluster {{ $labels.cluster }} run different versions."
+          runbook: docs/runbook.md#mixedversions
+      - alert: NatsfleetUpgradeNotFinalized
+        expr: natsfleet_jetstream_upgrade_unfinalized == 1
+        for: 7d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has kept an earlier stored format for a week."
+          runbook: docs/runbook.md#upgradenotfinalized

@@ -15,7 +15,7 @@ TOOLS = {
     "health": "services.tools.probe",
     "init": "services.tools.init.app",
     "migrate": "services.tools.migrate.app",
-    "redrive": "services.tools.redrive.app",
+    "redrive": "services.tools.redrive",
     "rolling-upgrade": "services.tools.upgrade.app",
 }
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Mapping
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
+from msgspec.structs import replace
 
 from services.shared.process.command_line import add_json_option, command_parser, print_json
 from services.supervisor.node.plan import UP_DATA_DIR
@@ -35,6 +36,8 @@ class NodeSummary(TypedDict):
     pid: int | None
     ready: bool
     roles: dict[str, str]
+    problems: NotRequired[object]
+    """The list in `/problems`, or null if the monitor does not answer."""
 
 
 class Status(Struct, frozen=True, kw_only=True):
@@ -42,6 +45,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
     lines: tuple[str, ...]
     summary: NodeSummary
+    monitor_url: str = ""
 
     @property
     def is_up(self) -> bool:
@@ -68,14 +72,15 @@ def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[in
             lines.append(f"{role:11} ready, pid {record.pid}, {_format_ports(record)}, since {record.since}")
     is_up = all(state == "ready" for state in roles.values())
     summary = NodeSummary(name=node.name, run_dir=run_dir, pid=node.pid, ready=is_up, roles=roles)
-    return Status(lines=tuple(lines), summary=summary)
+    url = next((each.monitor_url for each in supervisors if each.monitor_url and each.pid in alive), "")
+    return Status(lines=tuple(lines), summary=summary, monitor_url=url)
 
 
 def print_status(arguments: list[str], *, temp_dir: str) -> int:
     """Run the command and return the exit code."""
     parser = command_parser(
         "natsfleet status",
-        "Shows which roles of the nodes on this machine are ready. `natsfleet health` also checks quorum and replicas.",
+        "Shows which roles of the nodes on this machine are ready, and the problems that their monitors see.",
         example="natsfleet status /var/lib/natsfleet",
         exit_codes="0 if all roles are ready, 1 if one is not or no node is running, and 2 for wrong usage",
     )
@@ -86,6 +91,9 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
         help="a node's data_dir (default: ./data, the nodes of `make cluster`, and those without a data_dir)",
     )
     parser.add_argument("--all", action="store_true", help="show every running node, whatever its data_dir is")
+    parser.add_argument(
+        "--roles-only", action="store_true", help="do not ask for the problems, which never change the exit code"
+    )
     add_json_option(parser)
     options = parser.parse_args(arguments)
     paths = [os.path.join(data_dir, "run") for data_dir in options.directories]
@@ -96,6 +104,8 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
         paths = _find_run_dirs(temp_dir)
     paths = list(dict.fromkeys(paths))
     statuses = [_read_status(path) for path in paths]
+    if not options.roles_only:
+        statuses = _add_problems(statuses)
     problem = "" if all(status.is_up for status in statuses) else "not all roles are ready"
     if not paths:
         where = "" if options.all else f" in ./{UP_DATA_DIR} or without a data directory"
@@ -105,6 +115,22 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
     else:
         print(*[line for status in statuses for line in status.lines] or [problem], sep="\n")
     return int(bool(problem))
+
+
+def _add_problems(statuses: list[Status]) -> list[Status]:
+    from concurrent.futures import ThreadPoolExecutor
+
+    from services.cli.problems import fetch_problems, format_problems
+
+    def add(status: Status) -> Status:
+        if not status.monitor_url:
+            return status
+        found, summary = fetch_problems(status.monitor_url), status.summary.copy()
+        summary["problems"] = None if isinstance(found, str) else to_builtins(found.problems)
+        return replace(status, lines=(*status.lines, *format_problems(found)), summary=summary)
+
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(add, statuses))
 
 
 def _read_status(path: str) -> Status:

@@ -17,7 +17,7 @@ from services.shared.files.directory_lock import DirectoryLockedError
 from services.shared.process.control import ControlChannel, Failed
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import Level, Logger
+from services.shared.telemetry.log import About, Level, Logger
 
 SEED_BYTES: Final = 8
 
@@ -56,9 +56,9 @@ def run(plan: RolePlan) -> int:
 def _create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
     """Create a logger that writes to the supervisor, or to stderr if there is none."""
 
-    def emit(level: Level, text: str) -> None:
+    def emit(level: Level, text: str, about: About) -> None:
         if channel is not None:
-            channel.send_log(level, text)
+            channel.send_log(level, text, about)
         else:
             os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
 

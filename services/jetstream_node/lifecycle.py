@@ -146,7 +146,14 @@ class JetStreamNode:
                     with suppress(OSError):  # it stays set for the next start
                         file.save(file.vote)
         await core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+        self._log_store()
         self._check_format(nursery)
+
+    def _log_store(self) -> None:
+        resources, machine = self._core.resources, self._core.meta.machine
+        stored = f"stored format {machine.store_format}" if machine.has_held_streams else "no streams yet"
+        encryption = "encrypted" if resources.keys.for_engine() else "not encrypted"
+        resources.log.info(f"JetStream store: {resources.directory} ({stored}, {encryption})")
 
     def _check_format(self, nursery: trio.Nursery) -> None:
         core, machine = self._core, self._core.meta.machine

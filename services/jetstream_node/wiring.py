@@ -34,10 +34,12 @@ from services.jetstream_node.cluster.usage_exchange import UsageExchange
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.monitoring.collector import StatsCollector
+from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.groupz import GroupReporter
 from services.jetstream_node.monitoring.health import HealthMonitor
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.monitoring.pages import MonitoringPages
+from services.jetstream_node.monitoring.streamz import StreamLister
 from services.jetstream_node.monitoring.system_endpoints import SystemEndpoints
 from services.jetstream_node.replicas.disk_stalls import DiskStallWatch
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
@@ -289,12 +291,22 @@ def build_monitoring(
         core.store, core.registry, core.reconciler, core.nodes, leaders, router, list_unloaded=loading.list_unloaded
     )
     collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine, backlog=api.server.backlog)
+    inspector = Inspector(
+        core.store,
+        core.registry,
+        core.nodes,
+        leaders,
+        core.info_builder,
+        core.incidents,
+        directory=core.settings.directory,
+    )
     return SystemEndpoints(
         core.resources.engine,
         core.publisher.system,
         info,
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
-        GroupReporter(core.store, machine, core.nodes, leaders, health),
+        GroupReporter(core.store, machine, core.nodes, leaders, health, inspector),
+        StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
         log=core.resources.log,
         collect_counts=core.reads.collect_counts,

@@ -16,7 +16,9 @@ from services.monitor.control import serve_control
 from services.monitor.dashboard.endpoints import Dashboard
 from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
+from services.monitor.on_demand import OnDemand
 from services.monitor.system.client import ServerQueryClient
+from services.monitor.system.history import History
 from services.monitor.system.router_connection import RouterConnection
 from services.monitor.web.site import Site
 from services.shared.config.options.node import Options
@@ -28,7 +30,7 @@ from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTE
 from services.shared.process.scheduling import schedule_batch
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Level, Logger
+from services.shared.telemetry.log import About, Level, Logger
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
@@ -70,7 +72,7 @@ def _build_apps(plan: RolePlan, router: RouterConnection, log: Logger) -> dict[s
     apps, report = {}, partial(report_internal_error, log, "a monitoring request")
     if MONITORING_LISTENER in plan.sockets:
         apps[MONITORING_LISTENER] = build_uvicorn_config(
-            _build_site(plan, router.servers, log).build_app(), on_internal_error=report
+            _build_site(plan, router.servers, router.record_history(), log).build_app(), on_internal_error=report
         )
     if PROFILE_LISTENER in plan.sockets:
         # Imported lazily: only needed with a profiling port.
@@ -82,14 +84,14 @@ def _build_apps(plan: RolePlan, router: RouterConnection, log: Logger) -> dict[s
     return apps
 
 
-def _build_site(plan: RolePlan, servers: ServerQueryClient, log: Logger) -> Site:
+def _build_site(plan: RolePlan, servers: ServerQueryClient, history: History, log: Logger) -> Site:
     site = Site(servers, configured_base_path=plan.options.http_base_path)
     metrics = MetricsEndpoint(servers, requests=site.requests, processes=partial(node_usage, plan.node_pid))
     log.on_internal_error = metrics.count_internal_error
     site.add_route("/metrics", metrics.serve)
-    dashboard, explain = Dashboard(servers), ExplainEndpoints(servers)
-    site.add_route("/ui", dashboard.serve_page)
-    site.add_route("/ui/data", dashboard.serve_data)
+    OnDemand(plan, servers, history, log).add_routes(site)
+    site.add_route("/ui/data", Dashboard(servers).serve_data)
+    explain = ExplainEndpoints(servers)
     site.add_route("/why/permission", explain.permission)
     site.add_route("/why/delivery", explain.delivery)
     cluster = ClusterEndpoints(servers)
@@ -124,7 +126,7 @@ async def _serve(
         asyncio.create_task(server.serve(sockets=[socket.socket(fileno=os.dup(plan.sockets[name]))]))
         for name, server in servers.items()
     ]
-    if plan.is_separate:
+    if plan.is_separate or MONITORING_LISTENER in apps:
         tasks.append(asyncio.create_task(router.keep_connected()))
     if channel is not None:
         tasks.append(
@@ -146,9 +148,9 @@ def _apply_reload(server: WebServer | None, log: Logger, options: Options) -> No
 
 
 def _build_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
-    def emit(level: Level, text: str) -> None:
+    def emit(level: Level, text: str, about: About) -> None:
         if channel is not None:
-            channel.send_log(level, text)
+            channel.send_log(level, text, about)
         else:
             os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
 

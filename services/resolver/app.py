@@ -14,7 +14,7 @@ from services.shared.config.options.operators import needs_resolver_role
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
 from services.shared.process.control import ControlChannel, Failed
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import Level, Logger
+from services.shared.telemetry.log import About, Level, Logger
 
 LOCK_TIMEOUT_S = 2.0
 """How long to wait for a previous process to release the directory lock."""
@@ -30,8 +30,8 @@ def run(plan: RolePlan) -> int:
         return 1
     channel = ControlChannel(plan.control)
 
-    def emit(level: Level, text: str) -> None:
-        channel.send_log(level, text)
+    def emit(level: Level, text: str, about: About) -> None:
+        channel.send_log(level, text, about)
 
     log = Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)
     try:

@@ -43,7 +43,7 @@ from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS
 from services.shared.wire.quote import quote
 
@@ -322,7 +322,9 @@ class Resolver:
     def _delete(self, request: str) -> ClaimsResult:
         result, directory = self._handler.delete(request), self._options.operators.directory
         for account in result.changes.keys() & (() if directory is None else directory.preloaded):
-            self._log.warn(f"Deleted account {account} is in resolver_preload and will return on reload or restart")
+            self._log.warn(
+                f"Deleted account {account} is in resolver_preload and will return on reload or restart", About(account)
+            )
         return result
 
     def _respond(self, message: Message, body: bytes | None) -> None:

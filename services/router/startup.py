@@ -38,7 +38,7 @@ from services.shared.process.control import ControlChannel
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
-from services.shared.telemetry.log import Level, Logger
+from services.shared.telemetry.log import About, Level, Logger
 
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8
 CIDS_PER_ROUTER: Final = 10**12
@@ -121,9 +121,9 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
 def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
     """Create a logger that writes to the supervisor, or to stderr if there is none."""
 
-    def emit(level: Level, text: str) -> None:
+    def emit(level: Level, text: str, about: About) -> None:
         if channel is not None:
-            channel.send_log(level, text)
+            channel.send_log(level, text, about)
         else:
             os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
 

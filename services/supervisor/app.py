@@ -65,7 +65,7 @@ def run_node(launch: LaunchConfig) -> int:
     signals = SignalPipe(HANDLED_SIGNALS)
     options = launch.options
     try:
-        log = LogWriter(options.log, pid=os.getpid(), ident=launch.program)
+        log = LogWriter(options.log, pid=os.getpid(), ident=launch.program, as_json=options.fleet.log_format == "json")
     except LogTargetError as error:
         print(f"{time.strftime('%Y/%m/%d %H:%M:%S')} {error}", file=sys.stderr)
         return EXIT_FAILED

@@ -32,6 +32,7 @@ from services.shared.process.control import (
 )
 from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from services.shared.process.signal_pipe import SignalPipe
+from services.shared.telemetry.log import Origin
 from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
 from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
@@ -92,7 +93,7 @@ class SupervisorLoop:
 
     def run(self, signals: SignalPipe) -> int:
         """Run until all roles have exited after a shutdown, and return the exit code."""
-        self._status_files.start(since=_now(), name=self._reloads.options.server_name)
+        self._status_files.start(since=_now(), options=self._reloads.options)
         self._reap()  # children may have exited before SIGCHLD was handled
         while True:
             self._run_timers(time.monotonic_ns())
@@ -271,7 +272,7 @@ class SupervisorLoop:
     def _on_message(self, process: RoleProcess, record: ToSupervisor) -> None:
         match record:
             case LogLine():
-                self._log.write(record.level, record.text)
+                self._log.write(record.level, record.text, Origin(process.spec.name, record.about))
             case LinesDropped():
                 self._log.write("WRN", f"Role {process.spec.name} dropped {record.count} log lines")
             case Ready():
@@ -338,7 +339,7 @@ class SupervisorLoop:
 
     def _log_output(self, process: RoleProcess, lines: list[str]) -> None:
         for line in lines:
-            self._log.write("ERR", f"Role {process.spec.name}: {line}")
+            self._log.write("ERR", f"Role {process.spec.name}: {line}", Origin(process.spec.name))
 
     def _reap(self) -> None:
         while True:

@@ -10,11 +10,12 @@ from typing import Final, TypedDict
 
 import msgspec
 
+from services.shared.client.client import Client, RequestError, connect
+from services.shared.client.errors import CommandError
+from services.shared.client.settings import add_connection_options, resolve_settings
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import CommandError, progress, run_command
-from services.tools.connection.client import Client, RequestError, connect
-from services.tools.connection.settings import add_connection_options, resolve_settings
+from services.tools.command import progress, run_command
 
 ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {

@@ -10,17 +10,10 @@ from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import Final
 
+from services.shared.client.errors import CommandError
 from services.shared.process.command_line import print_json
 
 INTERRUPTED: Final = 130
-
-
-class CommandError(Exception):
-    """A fatal command error, with a message for the operator. `result` is what `--json` prints beside it."""
-
-    def __init__(self, text: str, *, result: Mapping[str, object] | None = None) -> None:
-        super().__init__(text)
-        self.result = result or {}
 
 
 def progress(text: str) -> None:

@@ -23,7 +23,7 @@ from tests.fuzz.keys import NOW_S
 from tests.kit.stepped_engine import SteppedEngine
 
 IDENTITY: Final = Identity(server_id="N" * 56, server_name="fuzz", xkey="")
-SILENT_LOG: Final = Logger(lambda level, text: None)
+SILENT_LOG: Final = Logger(lambda level, text, about: None)
 
 
 def start_engine(options: Options) -> SteppedEngine:

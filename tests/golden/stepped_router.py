@@ -47,7 +47,7 @@ class SteppedRouter:
             options, identity=IDENTITY, ports={"nats": PORT}, synthetic_secret="S" * 56, git_commit=""
         )
         self.log_lines: list[str] = []
-        log = Logger(lambda level, text: self.log_lines.append(f"[{level}] {text}"), debug=False, trace=False)
+        log = Logger(lambda level, text, about: self.log_lines.append(f"[{level}] {text}"), debug=False, trace=False)
         self.engine = SteppedEngine(options)
         numbers, counts = AccountNumbers(), ConnectionCounts()
         for name in compiled.directory.accounts:

@@ -68,7 +68,7 @@ class Page:
         with trio.fail_after(TIMEOUT_S):
             await self.evaluate(script)
 
-    async def screenshot(self, path: Path) -> None:
+    async def screenshot(self, path: Path | str) -> None:
         """Save the viewport as a PNG file."""
         shot = await self.call("Page.captureScreenshot", format="png")
         await trio.Path(path).write_bytes(b64decode(shot["data"]))

@@ -16,7 +16,7 @@ _PATTERNS = {
     "jetstream": "jetstream|stream|tests/(?:durability|faults|topology)/",
     "leafnodes": "leaf|edge",
     "migration": "migrat|backup",
-    "monitoring": "monitor|metric|alert|dashboard",
+    "monitoring": "monitor|metric|alert|dashboard|console",
     "mqtt": "mqtt",
     "routes": "route(?!r)",
     "schedules": "schedul",

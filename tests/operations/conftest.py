@@ -2,9 +2,7 @@
 
 import pytest
 
-from tests.kit.deployments import deployment
 from tests.kit.network_namespaces import private_network
-from tests.kit.servers import ServerKind
 from tests.operations.emulated_compose import EmulatedCompose
 from tests.operations.real_compose import RealCompose
 
@@ -23,11 +21,3 @@ def project(request, tmp_path):
         request.getfixturevalue("host")
     with (RealCompose if has_engine else EmulatedCompose)(tmp_path) as compose:
         yield compose
-
-
-@pytest.fixture
-def originals(tmp_path):
-    """An empty deployment of nats-servers."""
-    (tmp_path / "originals").mkdir()
-    with deployment(ServerKind.NATS_SERVER, tmp_path / "originals") as servers:
-        yield servers

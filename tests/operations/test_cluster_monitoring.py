@@ -9,6 +9,7 @@ import trio
 from services.shared.process.resource_limits import raise_descriptor_limit
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.browser import browser
+from tests.kit.console import Operator
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
@@ -26,7 +27,7 @@ async def until_page_has(server, path, text):
     return await eventually(has_text, within_s=30, what=f"{text!r} in {path}")
 
 
-async def test_dead_node_appears_in_diagnostics_and_dashboard(fleet, tmp_path):
+async def test_dead_node_appears_in_diagnostics_and_console(fleet, tmp_path):
     cluster = OperatedCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     await cluster.seed("<b&amp;")
@@ -40,11 +41,14 @@ async def test_dead_node_appears_in_diagnostics_and_dashboard(fleet, tmp_path):
     assert verdict.status == 503 and [item["stream"] for item in verdict.json()["would_lose_quorum"]] == ["", "ORDERS"]
     await until_page_has(fleet["n1"], "/why/quorum?account=APP&stream=ORDERS", "2 of 3 replicas are healthy")
     async with browser(tmp_path / "profile") as page:
-        await page.open(f"http://127.0.0.1:{fleet['n1'].monitor_port}/ui")
-        await page.wait_until("document.querySelector('#state')?.textContent == '1 of 3 servers need attention: n3'")
-        groups = await page.evaluate("document.querySelector('#groups').textContent")
-        assert "<b&amp;" in groups and "n3: the node is unreachable" in groups
-        assert "jetstream" in await page.evaluate("document.querySelector('#nodes').textContent")
+        operator = Operator(page)
+        await operator.open(fleet["n1"])
+        for text in ("Node n3 is down", "n3: the node is unreachable", "2 of 3"):
+            await operator.sees(text)
+        await operator.click("n1", "[aria-label=Servers]")
+        await operator.sees("jetstream", "[aria-label=Roles]")
+        await operator.click("Streams", "header")
+        await operator.sees("<b&amp;")
         assert page.errors == []
     fleet.kill("n2")
     await until_page_has(fleet["n1"], "/why/stall?account=APP&stream=ORDERS", "has no leader")
@@ -136,6 +140,7 @@ async def test_edge_monitors_hub_only_when_configured(fleet):
         assert set((await until_page_has(fleet[name], "/connz?server=*", f'"{other}"')).json()) == {"edge", "peer"}
         assert (await get(fleet[name], "/metrics?server=hub")).status == 404
         assert '"hub"' not in (await get(fleet[name], "/ui/data")).text
+        assert '"hub"' not in (await get(fleet[name], "/ui/page?page=servers")).text
 
 
 async def test_account_jwt_expiry_metric(fleet):

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 
+import httpx
 import nats as nats_py
 import pytest
 
@@ -39,6 +40,11 @@ def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
     system = ("--nkey", project.volume("secrets") / "system.nk")
     assert len(json.loads(nats("server", "list", "3", "--json", *system))) == 3
     assert "OK" in nats("server", "check", "meta", "--expect=3", "--lag-critical=9", "--seen-critical=5s", *system)
+    seed = (project.volume("secrets") / "system.nk").read_text()
+    logins = [
+        httpx.post("http://localhost:8222/ui/login", json=body, trust_env=False) for body in ({}, {"creds": seed})
+    ]
+    assert [login.json().get("account") for login in logins] == ["$G", "$SYS"], [login.text for login in logins]
     route = "exec 3<>/dev/tcp/n2/6222; printf 'CONNECT {}\\r\\n' >&3; timeout 10 cat <&3"
     assert "Authorization Violation" in project.containers["n1"].execute("bash", "-c", route).stdout
 

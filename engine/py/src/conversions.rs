@@ -398,6 +398,16 @@ impl ToPy for queries::SourceView {
         Self { key, index, config, seq, message_seq, message_time, identity, lag, active, error } => instance!(py, queries.SourceView(key, index, config, seq, message_seq, message_time, identity, lag, active, error)),
     } }
 }
+impl ToPy for queries::StalledConsumer {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { view, since_ns } => instance!(py, queries.StalledConsumer(view, since_ns)),
+    } }
+}
+impl ToPy for queries::Stalls {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { consumers, dead_letters } => instance!(py, queries.Stalls(consumers, dead_letters)),
+    } }
+}
 impl ToPy for queries::StoredMessage {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { subject, seq, hdrs, data, time } => instance!(py, queries.StoredMessage {subject, seq, hdrs, data, time}),
@@ -411,6 +421,11 @@ impl ToPy for queries::StreamState {
 impl ToPy for queries::StreamView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { state, total, offset, limit, dead_letters } => instance!(py, queries.StreamView(state, total, offset, limit, dead_letters)),
+    } }
+}
+impl ToPy for queries::StuckLetters {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { backlog, since_ns } => instance!(py, queries.StuckLetters(backlog, since_ns)),
     } }
 }
 impl FromPy for commands::AttachSource {
@@ -534,10 +549,11 @@ impl FromPy for operations::Operation {
         "RevokeReads" => fields!(value, Self::RevokeReads { account, stream, consumer }),
         "GroupStatus" => fields!(value, Self::GroupStatus { group }),
         "GroupStatuses" => fields!(value, Self::GroupStatuses { groups }),
-        "Status" => fields!(value, Self::Status {  }),
+        "Status" => fields!(value, Self::Status { with_groups }),
         "Inspect" => fields!(value, Self::Inspect {  }),
         "EncryptionStatus" => fields!(value, Self::EncryptionStatus {  }),
         "Counters" => fields!(value, Self::Counters {  }),
+        "ListStalls" => fields!(value, Self::ListStalls { limit }),
         "LocalUsage" => fields!(value, Self::LocalUsage {  }),
         "StreamSizes" => fields!(value, Self::StreamSizes { groups }),
         "StreamStates" => fields!(value, Self::StreamStates { groups }),
@@ -556,6 +572,7 @@ impl ToPy for operations::OperationReply {
         Self::Inspect(value) => value.to_py(py),
         Self::EncryptionStatus(value) => value.to_py(py),
         Self::Counters(value) => value.to_py(py),
+        Self::ListStalls(value) => value.to_py(py),
         Self::LocalUsage(value) => value.to_py(py),
         Self::StreamSizes(value) => value.to_py(py),
         Self::StreamStates(value) => value.to_py(py),

@@ -65,7 +65,8 @@ pub mod events {
 pub mod queries {
     pub use natsfleet_streams::api::{
         ApiError, ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages,
-        PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
+        PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls, StoredMessage,
+        StreamState, StreamView, StuckLetters,
     };
 }
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -21,17 +21,10 @@ from services.shared.engine.queries import ConsumerBackup, StreamState
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.jetstream_values import Sequence, SequencePair
 from services.shared.wire.json_text import encode_json
 
-Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _STATE_FILE_HEADER: Final = bytes((22, 2))
-
-
-class SequencePair(msgspec.Struct, frozen=True):
-    """A delivery's sequence in the consumer and in the stream."""
-
-    consumer_seq: Sequence = 0
-    stream_seq: Sequence = 0
 
 
 class Pending(msgspec.Struct, frozen=True, rename="pascal"):

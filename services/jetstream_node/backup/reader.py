@@ -14,10 +14,11 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, decode_state_file
+from services.jetstream_node.backup.consumers import SavedConsumer, decode_state_file
 from services.shared.engine.archives import Summary
 from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.jetstream_values import Sequence
 from services.shared.wire.untrusted_json import decode_json
 
 if TYPE_CHECKING:

@@ -14,7 +14,6 @@ from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
-    is_valid_name,
     metadata_size,
     with_api_level,
 )
@@ -25,6 +24,7 @@ from services.jetstream_node.streams.subjects import is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import is_valid_name
 from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME, format_go_duration
 

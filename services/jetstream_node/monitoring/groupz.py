@@ -10,32 +10,37 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine import queries
-from services.shared.engine.operations import META, EncryptionStatus, RaftStatus, Status
+from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
 from services.shared.process.node_usage import own_usage
 from services.shared.system.reports import (
     ConsumerStatus,
     Disk,
     Encryption,
+    Findings,
     Follower,
     Group,
     JetStreamReport,
     Process,
     ReadCounters,
     Replica,
+    StreamName,
 )
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
 
 class GroupzOptions(msgspec.Struct, frozen=True):
-    """Selects a stream whose consumers are included in the report."""
+    """`account` and `stream` select a stream whose consumers are included. `only` leaves out all other streams."""
 
     account: str = ""
     stream: str = ""
+    only: list[StreamName] | None = None
+    findings: bool = False
 
 
 class GroupReporter:
@@ -48,7 +53,9 @@ class GroupReporter:
         nodes: Membership,
         leaders: LeaderTracker,
         health: HealthMonitor,
+        inspector: Inspector,
     ) -> None:
+        self._inspector = inspector
         self._store = store
         self._machine = machine
         self._nodes = nodes
@@ -62,8 +69,10 @@ class GroupReporter:
     async def report(self, options: GroupzOptions) -> JetStreamReport:
         """Collect the current state."""
         health = await self._health.state(with_replicas=True)
-        consumers: list[ConsumerStatus] = []
+        consumers, findings = list[ConsumerStatus](), Findings()
         try:
+            if options.findings:
+                findings = await self._health.unless_blocked(partial(self._inspector.inspect, health.streams))
             consumers = await self._health.unless_blocked(partial(self._query_worker, options))
         except WorkerBlockedError as error:
             # The counters stay as they were last seen. The Raft state is unknown.
@@ -73,7 +82,7 @@ class GroupReporter:
         members = sorted(map(name_of, {*self._machine.nodes, local_id}))
         replica = self._replica(self._groups.get(META), health.meta)
         groups = [Group(configured_replicas=len(members), peers=members, replica=replica)]
-        for assignment in self._machine.by_group.values():
+        for assignment in self._select(options):
             problem = health.streams.get(assignment.group, "")
             group = Group(
                 account=assignment.account,
@@ -100,15 +109,26 @@ class GroupReporter:
             elections=self._leaders.elections_won,
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,
+            can_finalize=self._machine.has_held_streams
+            and all(node.store_format_max > self._machine.store_format for node in self._nodes.online_nodes()),
+            findings=Findings() if self._health.defers_to_hub else findings,
             encryption=self._encryption,
             process=msgspec.convert(own_usage(), Process | None, from_attributes=True),
             consumers=consumers,
         )
 
+    def _select(self, options: GroupzOptions) -> list[StreamAssignment]:
+        if options.only is None:
+            return list(self._machine.by_group.values())
+        return [found for name in options.only if (found := self._machine.assignments.get((name.account, name.stream)))]
+
     async def _query_worker(self, options: GroupzOptions) -> list[ConsumerStatus]:
         """Refresh the status, and return the requested consumers."""
-        status = await self._store.operate(Status())
-        self._groups, self._disk = status.groups, msgspec.convert(status.disk, Disk, from_attributes=True)
+        status = await self._store.operate(Status(with_groups=options.only is None))
+        groups = status.groups
+        if options.only is not None:
+            groups = await self._store.operate(GroupStatuses([META, *(each.group for each in self._select(options))]))
+        self._groups, self._disk = groups, msgspec.convert(status.disk, Disk, from_attributes=True)
         self._reads = msgspec.convert(status.reads, ReadCounters, from_attributes=True)
         self._encryption = msgspec.convert(
             await self._store.operate(EncryptionStatus()), Encryption, from_attributes=True

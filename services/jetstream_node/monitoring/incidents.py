@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -17,9 +19,11 @@ from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.registry import Registry
 from services.shared.engine.operations import META, Inspect
 from services.shared.engine.stream_events import Incident
-from services.shared.telemetry.log import Logger
+from services.shared.system import reports
+from services.shared.telemetry.log import About, Logger
 
 CHECK_INTERVAL_S: Final = 1.0
+RECENT_MAX: Final = 100
 STALLED_CHECKS: Final = 5
 """A group that is leaderless for this many consecutive checks has lost its quorum. An election takes less time."""
 
@@ -46,7 +50,9 @@ class IncidentReporter:
         self._recoveries = 0
         self._repaired_messages = 0
         self._lost_messages = 0
-        self._damaged_replicas = 0
+        self.damaged_groups: list[int] = []
+        self.recent: deque[reports.Incident] = deque(maxlen=RECENT_MAX)
+        """The last repairs, losses and recoveries."""
 
     def counters(self, store_directory: str) -> dict[str, int]:
         """Return the nonzero incident counters for `/jsz` and metrics."""
@@ -54,7 +60,7 @@ class IncidentReporter:
             "recoveries": self._recoveries,
             "repaired_messages": self._repaired_messages,
             "lost_messages": self._lost_messages,
-            "damaged_replicas": self._damaged_replicas,
+            "damaged_replicas": len(self.damaged_groups),
             "quarantined": len(list_quarantined(store_directory)),
             "groups_without_quorum": sum(checks >= STALLED_CHECKS for checks in self._leaderless.values()),
         }
@@ -65,7 +71,7 @@ class IncidentReporter:
         while True:
             await trio.sleep(CHECK_INTERVAL_S)
             unhealthy = await self._store.operate(Inspect())
-            self._damaged_replicas = sum(reason in ("damaged", "read_errors") for reason in unhealthy.values())
+            self.damaged_groups = [group for group, reason in unhealthy.items() if reason in ("damaged", "read_errors")]
             leaderless = [group for group, reason in unhealthy.items() if reason == "no_leader"]
             self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
             for group in leaderless:
@@ -74,7 +80,7 @@ class IncidentReporter:
                         await self._report_stall(group)
 
     async def _report_stall(self, group: int) -> None:
-        self._log.warn(f"JetStream cluster {self._name(group)} has NO quorum, stalled")
+        self._log.warn(f"JetStream cluster {self._name(group)} has NO quorum, stalled", self._about(group))
         if group not in self._registry.by_group:
             return
         account, stream = self._registry.by_group[group]
@@ -85,38 +91,52 @@ class IncidentReporter:
 
     def report(self, group: int, incident: Incident) -> None:
         """Log an incident, and publish an advisory if it is a recovery or a loss."""
-        name = self._name(group)
+        name, about = self._name(group), self._about(group)
         match incident.kind:
             case "quarantined":
                 subject = "the WAL" if group == META else name
-                self._log.error(f"JetStream quarantined files of {subject} in {incident.path}: {incident.reason}")
+                self._log.error(
+                    f"JetStream quarantined files of {subject} in {incident.path}: {incident.reason}", about
+                )
             case "damage_found":
-                self._log.error(f"JetStream found a fault in the files of {name}: {incident.reason}")
+                self._log.error(f"JetStream found a fault in the files of {name}: {incident.reason}", about)
             case "repaired":
                 self._repaired_messages += incident.messages
-                self._log.warn(f"JetStream repaired {incident.path} of {name}: {incident.messages} message(s) replaced")
+                self._remember("repaired", about, f"{incident.messages} message(s) in {incident.path} were replaced")
+                self._log.warn(
+                    f"JetStream repaired {incident.path} of {name}: {incident.messages} message(s) replaced", about
+                )
             case "lost":
+                self._remember("lost", about, f"no replica could read {incident.messages} message(s)")
                 self._report_loss(group, incident)
             case "replicas_differ":
                 self._log.error(
-                    f"JetStream replicas of {name} differ at entry {incident.index}, and no majority agrees"
+                    f"JetStream replicas of {name} differ at entry {incident.index}, and no majority agrees", about
                 )
             case "stopped":
                 self._log.error(
                     f"JetStream stopped its replica of {name}, which cannot apply entry {incident.index}: "
-                    f"{incident.reason}. Run the release of the other nodes, or the one that wrote the store"
+                    f"{incident.reason}. Run the release of the other nodes, or the one that wrote the store",
+                    about,
                 )
             case "recovered":
                 self._recoveries += 1
                 source = f"the best remaining copy, at entry {incident.last}" if incident.last else "an empty copy"
-                self._log.error(f"JetStream {name} lost its quorum and resumes from {source}; later writes may be lost")
+                self._log.error(
+                    f"JetStream {name} lost its quorum and resumes from {source}; later writes may be lost", about
+                )
+                self._remember("recovered", about, f"it resumed from {source}")
                 self._advise_recovery(group, incident.last)
+
+    def _remember(self, kind: str, about: About, text: str) -> None:
+        self.recent.append(reports.Incident(kind, reports.StreamName(about.account, about.stream), text, time.time()))
 
     def _report_loss(self, group: int, incident: Incident) -> None:
         self._lost_messages += incident.messages
         self._log.error(
             f"JetStream {self._name(group)} lost {incident.messages} message(s) that no replica can read, "
-            f"from sequence {incident.ranges[0].first} to {incident.ranges[-1].last}"
+            f"from sequence {incident.ranges[0].first} to {incident.ranges[-1].last}",
+            self._about(group),
         )
         if incident.is_leader and group in self._registry.by_group:
             account, stream = self._registry.by_group[group]
@@ -133,6 +153,12 @@ class IncidentReporter:
         for account in self._registry.accounts.values() if group == META else ():
             if account.is_system:
                 self._advise(account.number, advisories.meta_recovered(server=server, last=last))
+
+    def _about(self, group: int) -> About:
+        if group not in self._registry.by_group:
+            return About()
+        account, stream = self._registry.by_group[group]
+        return About(account.name, stream.name)
 
     def _name(self, group: int) -> str:
         if group not in self._registry.by_group:

@@ -15,6 +15,7 @@ from services.jetstream_node.api.maintenance import Maintenance, MaintenanceRequ
 from services.jetstream_node.monitoring.groupz import GroupReporter, GroupzOptions
 from services.jetstream_node.monitoring.health import WorkerBlockedError
 from services.jetstream_node.monitoring.pages import MonitoringPages
+from services.jetstream_node.monitoring.streamz import StreamLister
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
@@ -24,6 +25,7 @@ from services.shared.system.encoding import encode_response
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
 from services.shared.system.requests import SystemServices, server_subjects
 from services.shared.system.server_info import ServerInfo
+from services.shared.system.stream_lists import StreamzOptions
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
@@ -32,7 +34,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STATS_INTERVAL_S: Final = 1.0
 """Interval between statistics updates to the routers."""
-_FLEET_ENDPOINTS: Final = ("GROUPZ", "MAINTENANCE")
+_FLEET_ENDPOINTS: Final = ("GROUPZ", "MAINTENANCE", "STREAMZ")
 
 
 class SystemEndpoints:
@@ -48,6 +50,7 @@ class SystemEndpoints:
         info: ServerInfo,
         pages: MonitoringPages,
         reporter: GroupReporter,
+        lister: StreamLister,
         maintenance: Maintenance,
         *,
         log: Logger,
@@ -59,6 +62,7 @@ class SystemEndpoints:
         self._system = system
         self._pages = pages
         self._reporter = reporter
+        self._lister = lister
         self._maintenance = maintenance
         self._services = SystemServices(info, wall_ns=time.time_ns, next_seq=itertools.count(1).__next__)
         self._subjects: list[tuple[str, str]] = []
@@ -126,6 +130,8 @@ class SystemEndpoints:
         try:
             if name == "MAINTENANCE":
                 return self._services.data_response(await self._maintenance.run(decode_json(body, MaintenanceRequest)))
+            if name == "STREAMZ":
+                return self._services.data_response(await self._lister.report(decode_json(body, StreamzOptions)))
             report = await self._reporter.report(decode_json(body, GroupzOptions))
         except (ApiError, InvalidJsonError) as error:
             return self._services.status_response(str(error))

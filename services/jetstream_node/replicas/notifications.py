@@ -15,7 +15,7 @@ from services.jetstream_node.streams.advisories import from_notification
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.shared.engine.stream_events import Notification
 from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 
 
 class NotificationHandler:
@@ -62,7 +62,8 @@ class NotificationHandler:
         elif notification.kind == "stuck":
             self._log.warn(
                 f"JetStream: consumer '{account.name} > {stream.name} > {notification.consumer}' is "
-                f"stalled and is not delivering messages"
+                f"stalled and is not delivering messages",
+                About(account.name, stream.name),
             )
         advisory = from_notification(account.name, stream.name, notification)
         if advisory is not None:

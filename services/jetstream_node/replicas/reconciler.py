@@ -32,7 +32,7 @@ from services.shared.engine.operations import (
 )
 from services.shared.engine.stream_events import RoleName
 from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
 RETRY_S: Final = 0.25
@@ -415,13 +415,18 @@ class Reconciler:
         name, replica.on_disk = assignment.config.name, True
         if assignment.group not in self._registry.by_group:
             replica.open_error = f"account {assignment.account!r} is not loaded yet, or no longer exists"
-            self._log.warn(f"JetStream: cannot open stream {name!r}: {replica.open_error}")
+            self._log.warn(
+                f"JetStream: cannot open stream {name!r}: {replica.open_error}", About(assignment.account, name)
+            )
             return
         try:
             await self._store.open(assignment)
         except ApiError as error:
             replica.open_error = str(error)
-            self._log.error(f"JetStream: cannot open stream {name!r} of account {assignment.account!r}: {error}")
+            self._log.error(
+                f"JetStream: cannot open stream {name!r} of account {assignment.account!r}: {error}",
+                About(assignment.account, name),
+            )
             if error.code == HTTPStatus.SERVICE_UNAVAILABLE and self._nursery is not None:
                 self._nursery.start_soon(self._open_later, assignment.group, replica)
             return

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Final, TypeVar
 
@@ -24,7 +23,6 @@ _VERSIONS: Final = {_LEVEL: str(API_LEVEL), _VERSION: COMPATIBLE_RELEASE}
 NAME_CHARS_MAX: Final = 255
 DESCRIPTION_BYTES_MAX: Final = 4096
 METADATA_BYTES_MAX: Final = 131_072
-_INVALID_NAME_CHARS: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
 
 
 def encode_config(config: ConfigT, *, versions: bool = False) -> Raw:
@@ -42,11 +40,6 @@ def with_api_level(config: ConfigT, level: int) -> ConfigT:
         name: text for name, text in config.metadata.items() if name not in (_LEVEL, _VERSION, REQUIRED_LEVEL)
     }
     return replace(config, metadata=dict(sorted({**user_metadata, REQUIRED_LEVEL: str(level)}.items())))
-
-
-def is_valid_name(text: str) -> bool:
-    """Return whether all characters are allowed in a stream or consumer name. The length is not checked."""
-    return not _INVALID_NAME_CHARS.search(text)
 
 
 def metadata_size(metadata: Mapping[str, str]) -> int:

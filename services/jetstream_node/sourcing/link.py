@@ -20,7 +20,7 @@ from services.shared.engine import commands, queries
 from services.shared.engine.documents import SourceJson
 from services.shared.engine.messages import KIND_BITS, SOURCED, Subscription
 from services.shared.engine.queries import SourceView
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -98,7 +98,11 @@ class Link:
         """Log a problem, unless it repeats the previous one."""
         if text != self._logged:
             self._logged = text
-            self._log.warn(self._label(text))
+            self._log.warn(self._label(text), self._about)
+
+    @property
+    def _about(self) -> About:
+        return About(self.origin.account.name, self.origin.stream.name)
 
     def _label(self, text: str) -> str:
         origin = self.origin
@@ -179,13 +183,13 @@ class Link:
                     f"the origin has lost its messages {change.seq + 1} to {state.seq} and uses their sequences again; "
                     "this stream keeps its copies and adds the new messages"
                 )
-            self._log.warn(self._label(text))
+            self._log.warn(self._label(text), self._about)
         return ""
 
     def _set_difference(self, identity: str) -> None:
         previous, self._difference = self._difference, describe_difference(identity)
         if self._difference and not previous:
-            self._log.error(self._label(self._difference.description))
+            self._log.error(self._label(self._difference.description), self._about)
 
     async def _open(self, marker: str) -> OriginConsumer:
         for timeout_s in REQUEST_TIMEOUTS_S:

@@ -12,7 +12,7 @@ from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import SetLimits, StorageLimits
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 
 
 def update_accounts(accounts: dict[int, Account], options: Options, numbers: AccountNumbers) -> None:
@@ -76,5 +76,6 @@ class AccountWarnings:
                     self._oversized.add(account.name)
                     self._log.warn(
                         f"JetStream {kind} limit of account [{account.name}] is {wanted} bytes, "
-                        f"but the server's limit of {available} bytes applies first"
+                        f"but the server's limit of {available} bytes applies first",
+                        About(account.name),
                     )

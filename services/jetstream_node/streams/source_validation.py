@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.config import is_valid_name
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
 from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
@@ -18,6 +17,7 @@ from services.jetstream_node.streams.subjects import API_PREFIX, SUBJECT_BYTES_M
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import is_valid_name
 from services.shared.wire.quote import quote
 
 _FORBIDDEN_IN_MIRRORS: Final = (

@@ -11,7 +11,6 @@ from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
-    is_valid_name,
     metadata_size,
     with_api_level,
 )
@@ -29,6 +28,7 @@ from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error, local_filter
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import is_valid_name
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 

@@ -1,1 +1,1 @@
-"""The `/ui` dashboard: a self-contained page and the statistics it displays."""
+"""`/ui/data`: one summary of the cluster, for scripts. The console does not use it, because it grows with the streams."""

@@ -1,4 +1,4 @@
-"""HTTP handlers for the dashboard. Servers are polled at most once a second, regardless of the number of viewers."""
+"""The HTTP handler for `/ui/data`. Servers are polled at most once a second, regardless of the number of requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from starlette.requests import Request
 
 from services.monitor.dashboard import shapes
 from services.monitor.dashboard.cluster import build_cluster_stats
-from services.monitor.dashboard.page import render_dashboard
 from services.monitor.dashboard.stats import (
     build_account_stats,
     build_consumer_stats,
@@ -35,23 +34,16 @@ CONSUMER_DETAILS_MAX: Final = 1_000
 
 
 class Dashboard:
-    """Serves the dashboard page and caches its statistics."""
+    """Serves and caches the statistics."""
 
     def __init__(self, servers: ServerQueryClient) -> None:
         self._servers = servers
-        self._page: HttpResponse | None = None
         self._refresh_lock = asyncio.Lock()
         self._cached_body = b""
         self._refreshed_ns = -CACHE_TTL_NS
         self._slow_count = 0
         self._consumer_count = 0
         self._slow_consumers: list[dict[str, Any]] = []
-
-    async def serve_page(self, request: Request) -> HttpResponse:
-        """Serve `/ui`."""
-        if self._page is None:
-            self._page = render_dashboard()
-        return self._page
 
     async def serve_data(self, request: Request) -> HttpResponse:
         """Serve `/ui/data`: the statistics as JSON."""

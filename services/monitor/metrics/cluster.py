@@ -18,6 +18,10 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
         ("leafnode_remotes_connected", "Connected leafnode remotes.", report.leaf_remotes_connected),
     ):
         yield build_metric("gauge", f"natsfleet_{name}", help_text, [(NO_LABELS, value)])
+    failures = [(NO_LABELS, report.login_failures.total)]
+    yield build_metric(
+        "counter", "natsfleet_login_failures_total", "Logins of clients and leafnodes that were refused.", failures
+    )
     soonest = sorted(report.expiries, key=lambda expiry: expiry.time_s)[:ROWS_MAX]
     rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
     yield build_metric(
@@ -32,6 +36,11 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
     for name, help_text, value in (
         ("storage_failing", "1 if the disk is full, failing, slow or hung.", bool(report.storage_error)),
         ("store_format", "Finalized store format version.", report.store_format),
+        (
+            "upgrade_unfinalized",
+            "1 if all online nodes read a later stored format than the one in use.",
+            report.can_finalize,
+        ),
         ("encryption_pending", "1 until all files are authenticated under the current key.", encryption.is_pending),
         ("encryption_pending_streams", "Streams whose files remain to be rewritten.", encryption.streams_pending),
     ):

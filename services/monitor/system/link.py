@@ -77,10 +77,16 @@ class Link:
         self._request_count = 0
         self._closed = False
         self._pending: dict[bytes, _PendingRequest] = {}
+        self._subscriptions: dict[bytes, tuple[str, Callable[[bytes], None]]] = {}
+        """The subject and the handler, by subscription ID."""
         self._request_slots = asyncio.Semaphore(IN_FLIGHT_MAX)
         self._connect_lock = asyncio.Lock()
         self._writer: asyncio.StreamWriter | None = None
         self._reader_task: asyncio.Task[None] | None = None
+
+    def subscribe(self, subject: str, on_message: Callable[[bytes], None]) -> None:
+        """Receive a subject's messages on every link that is opened from now on."""
+        self._subscriptions[b"%d" % (len(self._subscriptions) + 2)] = subject, on_message
 
     async def request(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
         """Send a request and return the reply. Raises LinkLostError or LinkTimeoutError."""
@@ -153,6 +159,8 @@ class Link:
             except OSError as error:
                 raise LinkLostError(f"cannot connect to the router: {error}") from error
             self._writer.write(f"SUB {self._inbox}.* 1\r\n".encode())
+            for sid, (subject, _) in self._subscriptions.items():
+                self._writer.write(f"SUB {subject} {sid.decode()}\r\n".encode())
             self._reader_task = asyncio.create_task(self._read_loop(reader, self._writer))
             return self._writer
 
@@ -175,8 +183,9 @@ class Link:
                 if size > REPLY_BYTES_MAX:
                     raise ValueError(f"reply of {size} bytes exceeds the limit of {REPLY_BYTES_MAX}")
                 body = (await reader.readexactly(size + 2))[header_bytes:-2]
-                pending = self._pending.get(subject)
-                if pending is not None:
+                if (subscription := self._subscriptions.get(args[1])) is not None:
+                    subscription[1](body)
+                elif (pending := self._pending.get(subject)) is not None:
                     pending.handle_reply(body, is_no_responders=operation == b"HMSG" and not body)
             case b"PING":
                 writer.write(b"PONG\r\n")

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from socket import socket
 
 from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.monitor.system.history import History
 from services.monitor.system.link import Link, LinkLostError
 from services.shared.role_link.dialer import REDIAL_S, LinkDialer
+from services.shared.system.events import STATSZ_WILDCARD
 
 
 class RouterConnection:
@@ -20,8 +23,16 @@ class RouterConnection:
         self.link = Link(self._dial)
         self.servers = ServerQueryClient(self.link, dialer.identity)
 
+    def record_history(self) -> History:
+        """Return a history that the servers' heartbeats fill while `keep_connected` runs."""
+        history = History()
+        self.link.subscribe(
+            STATSZ_WILDCARD, lambda body: history.record(body, time.time(), local_name=self.servers.local.name)
+        )
+        return history
+
     async def keep_connected(self) -> None:
-        """Reconnect eagerly, because a request cannot be addressed without the restarted router's server ID."""
+        """Reconnect eagerly, to miss no heartbeat and to learn the ID of a separately started router that restarts."""
         while True:
             with suppress(LinkLostError):  # Already logged by the dialer.
                 await self.link.wait_disconnected()

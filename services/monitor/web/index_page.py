@@ -8,6 +8,8 @@ from typing import Final
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 _LINKS: Final = (
+    ("ui", "Console"),
+    ("problems", "Problems"),
     ("varz", "General"),
     ("jsz", "JetStream"),
     ("connz", "Connections"),

@@ -12,7 +12,7 @@ from services.router.accounts.imports import NO_IMPORTS, AccountImports, Resolve
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine, Imports
 from services.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 
 if TYPE_CHECKING:
     from services.shared.config.options.imports_exports import ServiceLatency
@@ -91,9 +91,9 @@ class ImportInstaller:
         logged = self._problems.pop(name, {})
         for label, problem in problems.items():
             if logged.get(label) != problem:
-                self._log.warn(f"Account [{name}] {label} is inactive: {problem}")
+                self._log.warn(f"Account [{name}] {label} is inactive: {problem}", About(name))
         for label in (logged.keys() - problems.keys()) & active:
-            self._log.info(f"Account [{name}] {label} is active")
+            self._log.info(f"Account [{name}] {label} is active", About(name))
         if problems:
             self._problems[name] = problems
 

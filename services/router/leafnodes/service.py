@@ -36,7 +36,7 @@ from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.system.events import EventClient
 from services.shared.telemetry.boundary import Boundary
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.close_reasons import CloseReason
 
 
@@ -251,7 +251,9 @@ class LeafnodeService:
         failed = self.connect_handler.register_solicited(peer)
         if failed is not None:
             return failed
-        self._log.info(f"{peer.log_prefix} - Leafnode connection created for account: {peer.account} ")
+        self._log.info(
+            f"{peer.log_prefix} - Leafnode connection created for account: {peer.account} ", About(peer.account)
+        )
         closed = self._closed_events[cid] = trio.Event()
         self._solicited[cid] = connector
         # The engine never reports the end of a connection that it did not get.
@@ -304,7 +306,7 @@ class LeafnodeService:
         peer = self.registry.find(cid)
         if peer is not None:
             message = text.decode(errors="replace")
-            self._log.error(f"{peer.log_prefix} - Leafnode Error {message}")
+            self._log.error(f"{peer.log_prefix} - Leafnode Error {message}", About(peer.account))
             if cid in self._solicited:
                 self._last_errors[cid] = message
             self._engine.resume_peer(cid)

@@ -54,7 +54,7 @@ class ConnectionEndpoints:
             if name not in sources.connect_handler.config.directory.accounts:
                 return connz.unknown_account(options, now_ns=clock.wall_ns)
             account = sources.numbers.number(name)
-        if connz.can_page_by_cid(options) and not sources.leafnodes():
+        if connz.can_page_by_cid(options) and (options.only_clients or not sources.leafnodes()):
             page = self._page_by_cid(options, account)
         else:
             page = connz.select(
@@ -84,9 +84,12 @@ class ConnectionEndpoints:
         state = options.state
         rows: list[connz.Row] = []
         if state in (connz.OPEN, connz.ALL):
-            clients = self._sources.engine.connections(self._sources.engine.client_ids(account))
+            cids = self._sources.engine.client_ids(account)
+            if options.cid and options.only_clients:
+                cids = [cid for cid in cids if cid == options.cid]
+            clients = self._sources.engine.connections(cids)
             rows += [connz.Row(view, self._sources.metadata) for view in clients]
-            if peers := {peer.cid: peer for peer in self._sources.leafnodes()}:
+            if not options.only_clients and (peers := {peer.cid: peer for peer in self._sources.leafnodes()}):
                 views = [view for view in self._sources.engine.leafnodes() if view.cid in peers]
                 rows += [connz.Row(view, lambda view: peers[view.cid].metadata) for view in views]
         if state in (connz.CLOSED, connz.ALL):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from services.router.connections.closed_ring import ClosedRing
@@ -16,6 +16,7 @@ from services.router.connections.metadata import (
     decode_metadata,
     pending_metadata,
 )
+from services.router.connections.recent_failures import RecentFailures
 from services.router.monitoring.pages.process import ProfilezOptions
 from services.router.monitoring.routers.node_counters import add_counters
 from services.shared.accounts.registry import AccountNumbers
@@ -53,6 +54,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     reload: Callable[[Requester], None]
     profile: Callable[[Requester, ProfilezOptions], None]
     is_lame_duck: Callable[[], bool]
+    failures: RecentFailures = field(default_factory=RecentFailures)
     jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict
     cluster_of: Callable[[str], str] = lambda server_id: ""

@@ -29,7 +29,7 @@ from services.shared.engine.mqtt import (
 )
 from services.shared.engine.native import ForwardingEngine, MqttEngine
 from services.shared.telemetry.boundary import report_internal_error
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -95,7 +95,8 @@ class Connection:
     def evict(self) -> None:
         if not self._is_evicted and not self._has_ended:
             self._context.log.warn(
-                f"{self._label} - Replacing the connection with a new one that has the same client ID"
+                f"{self._label} - Replacing the connection with a new one that has the same client ID",
+                About(self.account.name),
             )
         self._is_evicted = True
         self._context.engine.close(self._cid, CloseReason.DUPLICATE_CLIENT_ID)
@@ -105,7 +106,7 @@ class Connection:
             self.evict()
 
     def fail(self, text: str) -> None:
-        self._context.log.error(f"{self._label} - {text}")
+        self._context.log.error(f"{self._label} - {text}", About(self.account.name))
         self._context.engine.close(self._cid, CloseReason.MQTT_STORAGE_FAILURE)
 
     @property
@@ -152,7 +153,7 @@ class Connection:
                 assert_never(step)
 
     def _log_rejected(self, text: str, error: RejectedError) -> None:
-        self._context.log.error(f"{self._label} - Cannot subscribe to {quote(text)}: {error}")
+        self._context.log.error(f"{self._label} - Cannot subscribe to {quote(text)}: {error}", About(self.account.name))
 
     async def _start(self, request: SessionRequest) -> None:
         account = self.account
@@ -163,7 +164,9 @@ class Connection:
         lease, is_resumed, rejection = await account.ownership.claim(self._key, request)
         self._lease = lease
         if rejection:
-            self._context.log.warn(f"{self._label} - Resuming the session without storing its owner: {rejection}")
+            self._context.log.warn(
+                f"{self._label} - Resuming the session without storing its owner: {rejection}", About(self.account.name)
+            )
             self._context.nursery.start_soon(self._close_unclaimed)
         stored = await account.ownership.load_subscriptions(lease)
         record = (await account.store.read(IN_FLIGHT + self._key)).payload if is_resumed else b""
@@ -213,7 +216,9 @@ class Connection:
                 pass
             except StoreError as error:
                 if not is_logged:
-                    self._context.log.warn(f"{self._label} - Cannot store the end of the connection yet: {error}")
+                    self._context.log.warn(
+                        f"{self._label} - Cannot store the end of the connection yet: {error}", About(self.account.name)
+                    )
                 if not self._is_evicted:
                     is_logged = True
                     await trio.sleep(RELEASE_PAUSE_S)

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from services.router.mqtt.client import Client, Response
 from services.router.mqtt.errors import RejectedError, StoreError
 from services.shared.config.units import SECOND
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 from services.shared.wire.quote import quote
@@ -90,7 +90,8 @@ class _Opener:
         if len(wanted) == 1 and replicas != wanted[0]:
             stream = f"'{self._account} > {name}'"
             self._log.warn(
-                f"MQTT stream replicas mismatch: current is {replicas} but configuration is {wanted[0]} for {stream}"
+                f"MQTT stream replicas mismatch: current is {replicas} but configuration is {wanted[0]} for {stream}",
+                About(self._account, name),
             )
         return info
 
@@ -116,7 +117,8 @@ class _Opener:
                     break
             else:
                 self._log.info(
-                    f"Created MQTT stream {name} with replicas {replicas} for account {quote(self._account)}"
+                    f"Created MQTT stream {name} with replicas {replicas} for account {quote(self._account)}",
+                    About(self._account, name),
                 )
                 return info
         raise failure

@@ -56,7 +56,7 @@ ACCOUNT_SCOPED_REQUESTS: Final = (
 )
 """Requests that any account may make about itself. The system account gets only the first."""
 
-_COUNTER_ENDPOINTS: Final = (STATSZ, "VARZ", "ACCOUNTZ", "ACCOUNT.INFO", "ACCOUNT.STATZ", "ACCOUNT.CONNS")
+_COUNTER_ENDPOINTS: Final = (STATSZ, "VARZ", "NODEZ", "ACCOUNTZ", "ACCOUNT.INFO", "ACCOUNT.STATZ", "ACCOUNT.CONNS")
 """Endpoints that report client counters."""
 _ACCOUNT_TOKEN: Final = 3
 _ACCOUNT_TAG_BASE: Final = 1 << 16

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import enabled_cluster
 from services.router.connections.closed_ring import ClosedConnection, ClosedRing
+from services.router.connections.recent_failures import RecentFailures
 from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
@@ -111,6 +112,7 @@ class SystemService:
         self._active_options = plan.options, plan.started_ns
         self._topology = topology
         self.ring = ClosedRing(plan.options.max_closed_clients)
+        self.failures = RecentFailures()
         self._internal_errors = InternalErrorCounts(plan)
         self._jetstream_stats = b"{}"
         self._has_jetstream = (
@@ -228,7 +230,8 @@ class SystemService:
         self.events.client_connected(handover.cid, account, handover.metadata)
 
     def on_auth_error(self, client: EventClient, reason: str) -> None:
-        """Publish a failed login in `client.account`."""
+        """Count a failed login, and publish it in `client.account`."""
+        self.failures.on_login_refused(client.ip, time.time())
         directory = self._connect_handler.config.directory
         if directory.system_account is not None and client.account in directory.accounts:
             failed = Disconnection(
@@ -328,7 +331,11 @@ class SystemService:
             response = self._subscriber_counts.count_locally(query.body)
         elif query.endpoint:
             response = self.requests.build_response(query.endpoint, query.body, Requester(account=query.account))
-        return Report(query.id, Counters.from_engine(local.totals(), local.accounts()), response)
+        return Report(
+            query.id,
+            Counters.from_engine(local.totals(), local.accounts(), self.failures.logins(time.time())),
+            response,
+        )
 
     def reload(self, options: Options, *, loaded_ns: int) -> None:
         """Apply options loaded at wall-clock time `loaded_ns`. The CONNECT handler must be updated first."""
@@ -453,6 +460,7 @@ class SystemService:
             connect_handler=self._connect_handler,
             numbers=self._numbers,
             ring=self.ring,
+            failures=self.failures,
             wall_ns=time.time_ns,
             unique_id=unique_id,
             peers=self._topology.peers,

@@ -9,7 +9,7 @@ from typing import Final, Generic, Literal, TypeAlias, TypeVar
 from msgspec import Struct, field
 
 from services.shared.engine.documents import StreamConfigJson
-from services.shared.engine.queries import StreamState
+from services.shared.engine.queries import Stalls, StreamState
 
 META: Final = 0
 """Group ID of the meta group."""
@@ -440,7 +440,9 @@ class NodeStatus(Struct, frozen=True):
 
 
 class Status(Operation[NodeStatus], frozen=True):
-    """Gets the Raft state of every replica, and disk statistics."""
+    """Gets disk statistics and, `with_groups`, the Raft state of every replica."""
+
+    with_groups: bool
 
 
 ReplicaProblem: TypeAlias = Literal[
@@ -467,6 +469,14 @@ class StreamCounts(Struct, frozen=True):
 
 class Counters(Operation[dict[int, StreamCounts]], frozen=True):
     """Gets the message, byte and consumer counts of each open stream, by group."""
+
+
+class ListStalls(Operation[dict[int, Stalls]], frozen=True):
+    """Gets what has stalled in the streams that this node leads, by group, with up to `limit` consumers in all. The
+    consumers of MQTT sessions are left out, because they wait while their device is offline.
+    """
+
+    limit: int
 
 
 class StoredBytes(Struct, frozen=True):

@@ -211,3 +211,24 @@ class Sources(Query[list[SourceView]], frozen=True):
 
     like: SourceJson | None = None
     """Limits the result to the sources with the origin, filters and transforms of this source configuration."""
+
+
+class StalledConsumer(Struct, frozen=True):
+    """A consumer whose oldest message has been waiting since `since_ns`."""
+
+    view: ConsumerView
+    since_ns: int
+
+
+class StuckLetters(Struct, frozen=True):
+    """Dead letters that their stream has not stored since `since_ns`."""
+
+    backlog: DeadLetterBacklog
+    since_ns: int
+
+
+class Stalls(Struct, frozen=True):
+    """What has stopped moving in a stream."""
+
+    consumers: list[StalledConsumer]
+    dead_letters: list[StuckLetters]

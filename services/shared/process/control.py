@@ -20,7 +20,7 @@ from msgspec import Struct, field
 
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import Level
+from services.shared.telemetry.log import NOTHING, About, Level
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.account_changes import AccountChanges
@@ -105,6 +105,7 @@ class LogLine(Struct, frozen=True, kw_only=True):
 
     level: Level
     text: str
+    about: About = NOTHING
 
 
 class LinesDropped(Struct, frozen=True, kw_only=True):
@@ -231,12 +232,12 @@ class ControlChannel:
         elif self.on_pending is not None:
             self.on_pending()
 
-    def send_log(self, level: Level, text: str) -> None:
+    def send_log(self, level: Level, text: str, about: About = NOTHING) -> None:
         """Send a log line, or count it as dropped if the send buffer is full."""
         if len(self._out) > LOG_PENDING_BYTES_MAX:
             self._dropped += 1
             return
-        self.send(LogLine(level=level, text=text))
+        self.send(LogLine(level=level, text=text, about=about))
 
     def flush(self) -> None:
         """Write as much as possible without blocking. Report dropped lines once the buffer is empty."""

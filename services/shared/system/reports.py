@@ -26,6 +26,25 @@ class Expiry(msgspec.Struct, frozen=True):
     time_s: float
 
 
+class LoginFailures(msgspec.Struct, frozen=True):
+    """Refused logins: all since the start, and the `recent` ones with the first one's time and the last one's address."""
+
+    total: int = 0
+    recent: int = 0
+    since_s: float = 0
+    last_ip: str = ""
+
+
+class DepartedLeafnode(msgspec.Struct, frozen=True):
+    """A leafnode that has disconnected from this hub. `name` is empty if it has no `server_name`."""
+
+    name: str
+    account: str
+    ip: str
+    reason: str
+    since_s: float
+
+
 class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `NODEZ`."""
 
@@ -39,6 +58,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     leaf_remotes_connected: int
     internal_errors: dict[str, int] = {}
     """Counts by role since the router started. Earlier releases send none."""
+    login_failures: LoginFailures = LoginFailures()
+    departed_leafnodes: list[DepartedLeafnode] = []
 
 
 class Histogram(msgspec.Struct, frozen=True):
@@ -133,6 +154,58 @@ class Encryption(msgspec.Struct, frozen=True, kw_only=True):
     authentication_failures: int = 0
 
 
+class StreamName(msgspec.Struct, frozen=True, order=True):
+    account: str
+    stream: str
+
+
+class StalledConsumer(msgspec.Struct, frozen=True):
+    stream: StreamName
+    status: ConsumerStatus
+    since_s: float
+
+
+class StuckLetters(msgspec.Struct, frozen=True):
+    """Dead letters of `stream` that `target` does not store."""
+
+    stream: StreamName
+    target: str
+    pending: int
+    error: str
+    since_s: float
+
+
+class SilentSource(msgspec.Struct, frozen=True):
+    """A mirror or source that is not connected. `since_s` is 0 if it never was."""
+
+    stream: StreamName
+    origin: str
+    problem: str
+    since_s: float
+
+
+class Incident(msgspec.Struct, frozen=True):
+    """A recent event of the `kind` "repaired", "lost" or "recovered". The names are empty for the meta group."""
+
+    kind: str
+    stream: StreamName
+    text: str
+    time_s: float
+
+
+class Findings(msgspec.Struct, frozen=True, kw_only=True):
+    """What is wrong with a node's streams. Each list has a limit, and `degraded_total` counts beyond it."""
+
+    degraded: list[StreamName] = []
+    degraded_total: int = 0
+    stalled: list[StalledConsumer] = []
+    stuck_letters: list[StuckLetters] = []
+    silent_sources: list[SilentSource] = []
+    incidents: list[Incident] = []
+    damaged: list[StreamName] = []
+    quarantined: int = 0
+
+
 class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `GROUPZ`."""
 
@@ -147,6 +220,9 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     elections: int = 0
     cluster_protocol: int = 0
     store_format: int = 0
+    can_finalize: bool = False
+    """The store has streams, and all online nodes read a later format than `store_format`."""
+    findings: Findings = Findings()
     encryption: Encryption = Encryption()
     process: Process | None = None
     consumers: list[ConsumerStatus] = []

@@ -6,6 +6,8 @@ does no I/O; the supervisor or `log_stream` writes the output.
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
@@ -34,12 +36,45 @@ _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F
 }
 
 
+_LEVEL_NAMES: Final[dict[Level, str]] = {
+    "INF": "info",
+    "DBG": "debug",
+    "WRN": "warn",
+    "ERR": "error",
+    "FTL": "fatal",
+    "TRC": "trace",
+}
+_CONNECTION: Final = re.compile(r"(?:\S+:\d+ - )?([cwmlrg]id(?:_ws)?:\d+) - ", re.ASCII)
+"""Every line about a connection starts like this, before any text that a client chooses."""
+
+
+class About(Struct, frozen=True, omit_defaults=True):
+    """The account and the stream that a line is about."""
+
+    account: str = ""
+    stream: str = ""
+
+
+NOTHING: Final = About()
+
+
+class Origin(Struct, frozen=True):
+    """What a JSON line says beside its text."""
+
+    role: str = "supervisor"
+    about: About = NOTHING
+
+
+SUPERVISOR: Final = Origin()
+
+
 class LineStyle(Struct, frozen=True, kw_only=True):
     """Log line format. All roles log with the supervisor's `pid`."""
 
     pid: int
     logtime: bool = True
     colours: bool = False
+    as_json: bool = False
 
 
 def format_timestamp(fields: Sequence[int], *, microsecond: int) -> str:
@@ -53,6 +88,22 @@ def format_line(*, level: Level, text: str, stamp: str, style: LineStyle) -> byt
     tag = f"\x1b[{_COLOURS[level]}m{level}\x1b[0m" if style.colours else level
     when = f"{stamp} " if style.logtime else ""
     return f"[{style.pid}] {when}[{tag}] {sanitize_line(text)}\n".encode(errors="backslashreplace")
+
+
+def format_json(*, level: Level, text: str, origin: Origin, stamp: str, pid: int) -> str:
+    """Format a line as one JSON object in ASCII. Empty fields are left out."""
+    connection = _CONNECTION.match(text)
+    fields = {
+        "time": stamp,
+        "level": _LEVEL_NAMES[level],
+        "pid": pid,
+        "role": origin.role,
+        "account": origin.about.account,
+        "stream": origin.about.stream,
+        "connection": connection and connection[1],
+        "message": text[:LINE_CHARS_MAX],
+    }
+    return json.dumps({name: value for name, value in fields.items() if value})
 
 
 def sanitize_line(text: str) -> str:
@@ -81,29 +132,29 @@ class Logger:
 
     __slots__ = ("_emit", "_error_places", "debug_enabled", "on_internal_error", "trace_enabled")
 
-    def __init__(self, emit: Callable[[Level, str], None], *, debug: bool = False, trace: bool = False) -> None:
+    def __init__(self, emit: Callable[[Level, str, About], None], *, debug: bool = False, trace: bool = False) -> None:
         self._emit = emit
         self._error_places: dict[str, _ErrorPlace] = {}
         self.on_internal_error: Callable[[], None] = lambda: None
         self.debug_enabled = debug
         self.trace_enabled = trace
 
-    def info(self, text: str) -> None:
-        self._emit("INF", text)
+    def info(self, text: str, about: About = NOTHING) -> None:
+        self._emit("INF", text, about)
 
     def debug(self, text: str) -> None:
         if self.debug_enabled:
-            self._emit("DBG", text)
+            self._emit("DBG", text, NOTHING)
 
     def trace(self, text: str) -> None:
         if self.trace_enabled:
-            self._emit("TRC", text)
+            self._emit("TRC", text, NOTHING)
 
-    def warn(self, text: str) -> None:
-        self._emit("WRN", text)
+    def warn(self, text: str, about: About = NOTHING) -> None:
+        self._emit("WRN", text, about)
 
-    def error(self, text: str) -> None:
-        self._emit("ERR", text)
+    def error(self, text: str, about: About = NOTHING) -> None:
+        self._emit("ERR", text, about)
 
     def internal_error(self, place: str, describe: Callable[[], Sequence[str]], *, now_ns: int) -> None:
         """Log the lines that `describe` returns, unless an error at the same `place` was logged recently."""
@@ -115,9 +166,9 @@ class Logger:
             summary, *details = describe()
             repeats = f" ({last.unlogged} more were not logged)" if last is not None and last.unlogged else ""
             for line in (summary + repeats, *details):
-                self._emit("ERR", line)
+                self._emit("ERR", line, NOTHING)
         self.on_internal_error()
 
     def fatal(self, text: str) -> None:
         """Log an `[FTL]` line. Does not exit the process."""
-        self._emit("FTL", text)
+        self._emit("FTL", text, NOTHING)

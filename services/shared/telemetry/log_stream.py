@@ -14,7 +14,15 @@ import time
 from collections import deque
 from typing import Final
 
-from services.shared.telemetry.log import Level, LineStyle, format_line, format_timestamp
+from services.shared.telemetry.log import (
+    SUPERVISOR,
+    Level,
+    LineStyle,
+    Origin,
+    format_json,
+    format_line,
+    format_timestamp,
+)
 
 PENDING_BYTES_MAX: Final = 256 * 1024
 CHUNK_BYTES: Final = select.PIPE_BUF
@@ -35,8 +43,12 @@ class LineFormatter:
         self._second = -1
         self._fields = time.gmtime(0)
 
-    def format(self, level: Level, text: str, *, now_ns: int) -> bytes:
+    def format(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> bytes:
         """Return the encoded line, including the newline."""
+        if self._style.as_json:
+            second, nanoseconds = divmod(now_ns, 1_000_000_000)
+            stamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(second))}.{nanoseconds // 1_000:06}Z"
+            return f"{format_json(level=level, text=text, origin=origin, stamp=stamp, pid=self._style.pid)}\n".encode()
         if not self._style.logtime:
             return format_line(level=level, text=text, stamp="", style=self._style)
         second = now_ns // 1_000_000_000
@@ -79,11 +91,11 @@ class LogStream:
         self._poll = select.poll()
         self._poll.register(self._fd, select.POLLOUT)
 
-    def write(self, level: Level, text: str, *, now_ns: int) -> None:
+    def write(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
         """Write, queue or drop a line. Never blocks or raises."""
         if self._broken:
             return
-        line = self._formatter.format(level, text, now_ns=now_ns)
+        line = self._formatter.format(level, text, now_ns=now_ns, origin=origin)
         if self._pending_bytes + len(line) > PENDING_BYTES_MAX:
             self._dropped += 1
             return

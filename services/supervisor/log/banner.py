@@ -36,7 +36,7 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
     yield "INF", f"  Version:  {COMPATIBLE_RELEASE}"
     if commit:
         yield "INF", f"  Git:      [{commit}]"
-    yield "DBG", f"  Product:  {PRODUCT} {PRODUCT_VERSION}"
+    yield "INF", f"  Product:  {PRODUCT} {PRODUCT_VERSION}"
     if name := _cluster_name(options):
         yield "INF", f"  Cluster:  {name}"
     yield "INF", f"  Name:     {identity.server_name}"

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.telemetry.log import Level
+from services.shared.telemetry.log import SUPERVISOR, Level, Origin
 from services.shared.telemetry.log_stream import LogTargetError
 from services.shared.telemetry.syslog import (
     LOCAL_PATHS,
@@ -92,8 +92,8 @@ class SyslogConnection:
         self._dropped = 0
         self._retry_at_ns = 0
 
-    def write(self, level: Level, text: str, *, now_ns: int) -> None:
-        """Send or queue a line."""
+    def write(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
+        """Send or queue a line. A frame has no place for the `origin`."""
         if len(self._pending) >= PENDING_FRAMES_MAX:
             self._dropped += 1
             return

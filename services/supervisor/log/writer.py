@@ -12,7 +12,7 @@ import time
 from typing import Final, Protocol
 
 from services.shared.config.options.node import LogOptions
-from services.shared.telemetry.log import Level, LineStyle
+from services.shared.telemetry.log import SUPERVISOR, Level, LineStyle, Origin, format_json
 from services.shared.telemetry.log_stream import LineFormatter, LogStream, LogTargetError
 from services.shared.telemetry.logfile import LogFile, backup_suffix
 
@@ -22,7 +22,7 @@ STDERR: Final = 2
 class LogTarget(Protocol):
     """A log destination. Its methods never block or raise."""
 
-    def write(self, level: Level, text: str, *, now_ns: int) -> None:
+    def write(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
         """Write or queue a line. If the queue is full, drop the line and count it."""
 
     def flush(self) -> None:
@@ -44,19 +44,22 @@ class LogTarget(Protocol):
 class LogWriter:
     """Writes log lines to the configured target, tagged with `pid` and, for syslog, `ident`."""
 
-    __slots__ = ("_ident", "_options", "_pid", "_target")
+    __slots__ = ("_as_json", "_ident", "_options", "_pid", "_target")
 
-    def __init__(self, options: LogOptions, *, pid: int, ident: str) -> None:
+    def __init__(self, options: LogOptions, *, pid: int, ident: str, as_json: bool = False) -> None:
+        self._as_json = as_json
         self._pid = pid
         self._ident = ident
         self._options = options
         self._target = self._open(options)
 
-    def write(self, level: Level, text: str) -> None:
+    def write(self, level: Level, text: str, origin: Origin = SUPERVISOR) -> None:
         """Write one line if its level is enabled."""
         if (level == "DBG" and not self._options.debug) or (level == "TRC" and not self._options.trace):
             return
-        self._target.write(level, text, now_ns=time.time_ns())
+        if self._as_json and not self._options.log_file and (self._options.remote_syslog or self._options.syslog):
+            text = format_json(level=level, text=text, origin=origin, stamp="", pid=self._pid)
+        self._target.write(level, text, now_ns=time.time_ns(), origin=origin)
         self._report_dropped()
 
     def reconfigure(self, options: LogOptions) -> None:
@@ -94,13 +97,13 @@ class LogWriter:
 
     def _open(self, options: LogOptions) -> LogTarget:
         if options.log_file:
-            style = LineStyle(pid=self._pid, logtime=options.logtime)
+            style = LineStyle(pid=self._pid, logtime=options.logtime, as_json=self._as_json)
             return FileTarget(options, LineFormatter(style, utc=options.logtime_utc))
         if options.remote_syslog or options.syslog:
             from services.supervisor.log.syslog import connect_syslog  # lazy: rarely used
 
             return connect_syslog(options.remote_syslog, ident=self._ident, pid=self._pid)
-        style = LineStyle(pid=self._pid, logtime=options.logtime, colours=os.isatty(STDERR))
+        style = LineStyle(pid=self._pid, logtime=options.logtime, colours=os.isatty(STDERR), as_json=self._as_json)
         return LogStream(STDERR, LineFormatter(style, utc=options.logtime_utc))
 
 
@@ -117,9 +120,9 @@ class FileTarget:
         except OSError as error:
             raise LogTargetError(f"error opening file: open {options.log_file}: {_format_errno(error)}") from error
 
-    def write(self, level: Level, text: str, *, now_ns: int) -> None:
+    def write(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
         """Append a line, and rotate the file if it has reached the size limit."""
-        self._append(level, text, now_ns=now_ns)
+        self._append(level, text, now_ns=now_ns, origin=origin)
         if self._file.is_full:
             self._rotate(now_ns=now_ns)
 
@@ -150,8 +153,8 @@ class FileTarget:
     def close(self) -> None:
         self._file.close()
 
-    def _append(self, level: Level, text: str, *, now_ns: int) -> None:
-        self._file.write(self._formatter.format(level, text, now_ns=now_ns))
+    def _append(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
+        self._file.write(self._formatter.format(level, text, now_ns=now_ns, origin=origin))
 
     def _rotate(self, *, now_ns: int) -> None:
         file = self._file

@@ -122,13 +122,15 @@ def _expand_instances(role: RoleSpec, options: Options) -> tuple[RoleSpec, ...]:
 
 
 def options_for_up(options: Options) -> Options:
-    """Apply the defaults of `natsfleet up`: monitoring on port 8222, data in ./data, and JetStream enabled.
+    """Apply the defaults of `natsfleet up`: monitoring on port 8222 with the console's login, data in ./data, JetStream.
 
     JetStream stays off if it is explicitly disabled, or if the node joins other servers, whose JetStream it would
     affect.
     """
     monitored = options.http_port != 0 or options.https_port != 0
     fleet = options.fleet if options.fleet.data_dir else replace(options.fleet, data_dir=UP_DATA_DIR)
+    if fleet.console.login is None:
+        fleet = replace(fleet, console=replace(fleet.console, login=True))
     is_standalone = options.cluster is None and options.gateway is None and options.leafnodes is None
     if options.jetstream is None and is_standalone and not options.jetstream_disabled:
         from services.shared.config.options.jetstream import JetStreamOptions

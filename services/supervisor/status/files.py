@@ -7,13 +7,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from posixpath import normpath
+from urllib.parse import quote
 
 from services.shared.config.options.node import Options
+from services.shared.process.role_plan import MONITORING_LISTENER
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.startup import write_pid_file
 from services.supervisor.node.state import Node
 from services.supervisor.status.ports_file import build_listener_urls, encode_ports_file, ports_file_name
 from services.supervisor.status.readiness import SUPERVISOR, ReadinessRecord, RunDir
+
+
+def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:
+    if MONITORING_LISTENER not in ports:
+        return ""
+    host = options.http_host or options.host
+    host = "127.0.0.1" if host in ("", "0.0.0.0", "::") else f"[{host}]" if ":" in host else host
+    scheme, path = "https" if options.https_port else "http", normpath(f"/{options.http_base_path.lstrip('/')}")
+    return f"{scheme}://{host}:{ports[MONITORING_LISTENER]}{quote(path.rstrip('/'))}"
 
 
 class StatusFiles:
@@ -27,14 +39,22 @@ class StatusFiles:
         self._run_dir = run_dir
         self._ports_path = ""
 
-    def start(self, *, since: str, name: str) -> None:
+    def start(self, *, since: str, options: Options) -> None:
         """Write the supervisor's record, which lists the expected roles. `since` is an RFC 3339 timestamp."""
         ports = {name: listener.port for name, listener in self._node.listeners.items()}
         roles = tuple(role.name for role in self._node.plan.roles)
         # Separately started roles may share the directory.
         role = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
         self._write_record(
-            ReadinessRecord(role=role, pid=self._node.pid, ports=ports, since=since, roles=roles, name=name)
+            ReadinessRecord(
+                role=role,
+                pid=self._node.pid,
+                ports=ports,
+                since=since,
+                roles=roles,
+                name=options.server_name,
+                monitor_url=_monitor_url(options, ports),
+            )
         )
 
     def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str, problem: str) -> None:

@@ -44,6 +44,8 @@ class ReadinessRecord(Struct, frozen=True, kw_only=True):
     roles: tuple[str, ...] = ()
     name: str = ""
     problem: str = ""
+    monitor_url: str = ""
+    """In the supervisor's record, where a program on this host reaches the monitoring port."""
 
 
 def create_temp_run_dir(temp_dir: str, *, pid: int, prefix: str = _TEMPORARY_PREFIX) -> tuple[str, int]:
@@ -135,7 +137,11 @@ class RunDir:
         }
         if record.roles:
             fields["roles"] = list(record.roles)
-        fields |= {key: text for key, text in (("name", record.name), ("problem", record.problem)) if text}
+        fields |= {
+            key: text
+            for key, text in (("name", record.name), ("problem", record.problem), ("monitor_url", record.monitor_url))
+            if text
+        }
         path = self._path(record.role)
         if self._belongs_to_another(record.role):
             raise OSError(f"{path} belongs to another running server")
@@ -247,6 +253,7 @@ def _read_record(path: str) -> ReadinessRecord | None:
             roles=tuple(str(role) for role in fields.get("roles", ())),
             name=str(fields.get("name", "")),
             problem=str(fields.get("problem", "")),
+            monitor_url=str(fields.get("monitor_url", "")),
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None

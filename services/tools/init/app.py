@@ -8,10 +8,11 @@ import re
 from pathlib import Path
 from urllib.parse import quote
 
+from services.shared.client.errors import CommandError
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind, public_key
 from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import CommandError, progress, run_command
+from services.tools.command import progress, run_command
 from services.tools.init.certificates import issue_hub_certificate
 from services.tools.init.directory import SecretsDirectory
 from services.tools.init.operator import create_operator

@@ -11,14 +11,15 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.jetstream_node.schema.config import is_valid_name
+from services.shared.client.client import connect
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream
+from services.shared.client.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
 from services.shared.files.text import decode_text
 from services.shared.process.command_line import add_json_option, command_parser
+from services.shared.wire.jetstream_values import is_valid_name
 from services.shared.wire.untrusted_json import decode_json
-from services.tools.command import CommandError, lock_state_file, progress, run_command
-from services.tools.connection.client import connect
-from services.tools.connection.jetstream import JetStream
-from services.tools.connection.settings import ConnectionSettings, add_connection_options, apply_context, read_flags
+from services.tools.command import lock_state_file, progress, run_command
 from services.tools.migrate import run
 from services.tools.migrate.journal import load_journal
 from services.tools.migrate.migration import Migration

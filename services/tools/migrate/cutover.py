@@ -7,8 +7,9 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from services.tools.command import CommandError, progress
-from services.tools.connection.jetstream import JetStream
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream
+from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import StreamRecord
 

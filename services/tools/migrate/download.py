@@ -18,11 +18,11 @@ import msgspec
 from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumers import SavedConsumer
 from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
+from services.shared.client.client import Inbox, RequestError
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import READER_PREFIX, ApiError, JetStream, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.tools.command import CommandError
-from services.tools.connection.client import Inbox, RequestError
-from services.tools.connection.jetstream import READER_PREFIX, ApiError, JetStream, StreamInfo
 
 CHUNK_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 128 << 10

@@ -12,11 +12,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from services.tools.command import CommandError, progress
-from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
+from services.tools.command import progress
 from services.tools.migrate.journal import StreamRecord
 
 FROZEN_PREFIX: Final = "_MIGRATED."

@@ -7,10 +7,10 @@ from typing import Literal
 
 import msgspec
 
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import StreamState
 from services.shared.files.atomic_write import write_atomically
 from services.shared.wire.go_json.fields import JsonObject
-from services.tools.command import CommandError
-from services.tools.connection.jetstream import StreamState
 
 
 class StreamRecord(msgspec.Struct):

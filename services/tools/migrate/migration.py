@@ -7,14 +7,15 @@ from typing import Final
 
 from services.jetstream_node.api.handlers.stream_import import ImportBatch
 from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote
-from services.tools.command import CommandError, progress
-from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
+from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import Journal, StreamRecord
-from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
+from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states, load
 from services.tools.migrate.selection import Settings, list_session_streams, select_streams
 from services.tools.migrate.verify import Verdict, verify
 
@@ -245,7 +246,7 @@ class Migration:
         await copy_consumers(
             target, name, {item.name: record.consumers.get(item.name, item.config) for item in consumers}
         )
-        await target.load(name, ImportBatch(consumers=states))
+        await load(target, name, ImportBatch(consumers=states))
 
     async def _settle(self, name: str) -> StreamState:
         """Copy until both sides match. Publishes already queued on the source may still arrive."""

@@ -6,16 +6,20 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from services.jetstream_node.api.handlers.stream_import import ImportBatch, RemovedRange
+import msgspec
+
+from services.jetstream_node.api.handlers.stream_import import Fragment, ImportBatch, RemovedRange
 from services.jetstream_node.backup.archive import encode_entry
-from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
+from services.jetstream_node.backup.consumers import ConsumerState
+from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState, retry
 from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.jetstream_values import SequencePair
 from services.tools.command import progress
-from services.tools.connection.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import download_consumers, download_messages
 
+FRAGMENT_OVERHEAD_BYTES: Final = 512
 DELETED_LIST_MAX: Final = 1_000_000
 """Above this many interior deletes, gaps are derived from the messages instead of the server's list."""
 DELETED_ENTRY_BYTES: Final = 32
@@ -25,21 +29,21 @@ RANGES_PER_BATCH: Final = 10_000
 async def copy_messages(source: JetStream, target: JetStream, stream: StreamInfo) -> StreamState:
     """Copy the messages after the target's last sequence, apply deletions and return the target's totals."""
     name, state = stream.name, stream.state
-    loaded = await target.load(name, ImportBatch())
+    loaded = await load(target, name, ImportBatch())
     if loaded.last_seq < state.last_seq:
         async with download_messages(source, stream, after=loaded.last_seq) as download:
             with ProgressBar(f"{name}, written", total=state.last_seq - loaded.last_seq) as bar:
                 for batch in download.batches:
-                    await target.load(name, ImportBatch(batch.entries))
+                    await load(target, name, ImportBatch(batch.entries))
                     bar.update(batch.summary.last_seq - loaded.last_seq)
     # An entry without a subject only advances the sequence past deleted messages.
     skip = encode_entry("", b"", seq=state.last_seq) if state.last_seq else b""
     front = state.first_seq - 1 if state.messages else state.last_seq
-    loaded = await target.load(name, ImportBatch(skip, [RemovedRange(1, front)]))
+    loaded = await load(target, name, ImportBatch(skip, [RemovedRange(1, front)]))
     if state.num_deleted and (loaded.messages != state.messages or stream.changes_by_itself):
         gaps = [RemovedRange(gap.first, gap.last) for gap in await _find_gaps(source, stream)]
         for start in range(0, len(gaps), RANGES_PER_BATCH):
-            loaded = await target.load(name, ImportBatch(remove=gaps[start : start + RANGES_PER_BATCH]))
+            loaded = await load(target, name, ImportBatch(remove=gaps[start : start + RANGES_PER_BATCH]))
     return loaded
 
 
@@ -105,3 +109,16 @@ async def fetch_consumer_states(
                 f"{consumer.delivered.stream_seq} again"
             )
     return states
+
+
+async def load(target: JetStream, stream: str, batch: ImportBatch) -> StreamState:
+    """Import a batch into a staged stream and return its `messages` and `last_seq`."""
+    encoded, size = msgspec.msgpack.encode(batch), max(target.client.info.max_payload - FRAGMENT_OVERHEAD_BYTES, 1)
+
+    async def send() -> bytes:
+        for offset in range(0, len(encoded), size):
+            fragment = Fragment(offset, len(encoded), encoded[offset : offset + size])
+            response = await target.request(f"{target.prefix}STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
+        return response
+
+    return target.decode(await retry(send), StreamState)

@@ -7,7 +7,8 @@ import time
 from collections.abc import Mapping
 from typing import Final, TypedDict
 
-from services.tools.command import CommandError, progress
+from services.shared.client.errors import CommandError
+from services.tools.command import progress
 from services.tools.migrate.cutover import cut_over
 from services.tools.migrate.migration import Migration
 from services.tools.migrate.verify import Verdict

@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from services.shared.client.jetstream import JetStream, StreamInfo
 from services.shared.wire.go_json.fields import JsonObject
-from services.tools.connection.jetstream import JetStream, StreamInfo
 
 MQTT_PREFIX: Final = "$MQTT_"
 MQTT_RETAINED: Final = "$MQTT_rmsgs"

@@ -10,9 +10,9 @@ from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
 from services.jetstream_node.backup.reader import Batch
+from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
 from services.tools.command import progress
-from services.tools.connection.jetstream import JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import UnreadableError, Way, download_messages, list_ways
 
 _PREFERRED_WAYS: Final = (Way.CONSUMER, Way.SNAPSHOT, Way.GETS)

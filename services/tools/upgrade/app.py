@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from services.shared.client.errors import CommandError
 from services.shared.process.command_line import add_json_option, command_parser
-from services.tools.command import CommandError, lock_state_file, run_command
+from services.tools.command import lock_state_file, run_command
 from services.tools.upgrade.checks import Tolerances
 from services.tools.upgrade.compose import Compose
 from services.tools.upgrade.deployment import Deployment, Node

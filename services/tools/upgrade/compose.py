@@ -9,8 +9,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.command import CommandError, progress
+from services.tools.command import progress
 from services.tools.upgrade.deployment import Node, names_config, run
 from services.tools.upgrade.identity import fetch_varz, mismatch, parse_varz
 

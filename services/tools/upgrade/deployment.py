@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from services.tools.command import CommandError
+from services.shared.client.errors import CommandError
 
 COMMAND_TIMEOUT_S: Final = 600.0
 

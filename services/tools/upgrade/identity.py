@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, TypedDict
 
-from services.tools.command import CommandError
+from services.shared.client.errors import CommandError
 from services.tools.probe import probe
 from services.tools.upgrade.deployment import Node
 

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
+from services.shared.client.errors import CommandError
 from services.shared.files.atomic_write import write_atomically
-from services.tools.command import CommandError
 
 
 class Keeper(TypedDict):

@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.command import CommandError
 from services.tools.probe import probe
 from services.tools.upgrade.deployment import COMMAND_TIMEOUT_S, Node, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners

@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypedDict
 
-from services.tools.command import CommandError, progress
+from services.shared.client.errors import CommandError
+from services.tools.command import progress
 from services.tools.probe import probe
 from services.tools.upgrade.checks import (
     BuildInfo,

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.command import CommandError
 from services.tools.upgrade.deployment import Node, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from services.shared.telemetry.release import PRODUCT_VERSION
 from tests.cluster.supervised import ECHO, eventually, has_exited, supervised
 
 MONITOR = {"name": "monitor", "module": "tests.cluster.roles.stubborn", "comm": "nf-monitor"}
@@ -25,6 +26,7 @@ def test_startup_log_order(tmp_path: Path) -> None:
         lines = [text for text in node.log_messages() if "Git:" not in text]
         assert lines[:2] == ["Starting nats-server", "  Version:  2.15.1"]
         assert lines[2:] == [
+            f"  Product:  natsfleet {PRODUCT_VERSION}",
             "  Name:     n1",
             f"  ID:       {facts['server_id']}",
             f"Listening for client connections on 127.0.0.1:{record.ports['nats']}",

@@ -26,6 +26,7 @@ from services.router.monitoring.routers.merge import MergedRequest
 from services.router.mqtt.errors import StoreError
 from services.router.mqtt.records import State, SubscriptionList, decode_record
 from services.router.system.trace_event import parse_headers
+from services.shared.client.redrive.letters import StoredMessage, parse_letter
 from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits
 from services.shared.engine.mqtt import SessionStart
@@ -34,7 +35,6 @@ from services.shared.system.known_servers import parse_sender
 from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
 from services.shared.system.server_info import ServerInfo
 from services.shared.wire.json_text import encode_json
-from services.tools.redrive.letters import StoredMessage, parse_letter
 from tests.fuzz.engine import IDENTITY
 from tests.fuzz.keys import encode
 from tests.fuzz.mutations import mutate_bytes

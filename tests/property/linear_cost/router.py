@@ -25,7 +25,7 @@ def run_router(options: Options, meter: Meter, change: Callable[[LiveConfig], ob
     plan = plan_router(options)
 
     def start() -> RouterCore:
-        core = build_core(plan, Logger(lambda level, text: None), entropy=bytes(ENTROPY_BYTES))
+        core = build_core(plan, Logger(lambda level, text, about: None), entropy=bytes(ENTROPY_BYTES))
         core.engine.connections(())  # waits for the engine's thread
         return core
 

@@ -102,7 +102,7 @@ class Node:
     def _build(self, worker: Any) -> JetStreamNode:
         settings = JetStreamOptions(max_memory_bytes=CAPACITY_BYTES, max_file_bytes=CAPACITY_BYTES)
         options = Options(jetstream=settings, cluster=ClusterOptions(name="C1", port=1))
-        log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
+        log = Logger(lambda level, text, about: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
         engine: Any = SimpleNamespace(publish=self._publish, hold_commands=lambda hold: None)
         resources = NodeResources(
             memory_budget=MemoryBudget(streams=1 << 30, backlog=1 << 20, cache=0, indexes=0),

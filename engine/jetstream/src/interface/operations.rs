@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use natsfleet_streams::api::{Storage, StreamConfig, StreamSetup, StreamState};
+use natsfleet_streams::api::{Stalls, Storage, StreamConfig, StreamSetup, StreamState};
 use natsfleet_streams::raft::PeerId;
 use natsfleet_streams::stream::{BatchLimits, InfoTemplate, NamedPeer};
 
@@ -157,14 +157,21 @@ pub enum Operation {
     GroupStatuses {
         groups: Vec<u32>,
     },
-    /// Gets the Raft state of every replica, and disk statistics.
-    Status {},
+    /// Gets disk statistics and, `with_groups`, the Raft state of every replica.
+    Status {
+        with_groups: bool,
+    },
     /// Lists the unhealthy replicas by group.
     Inspect {},
     /// Gets the progress of the rewrite after `SetKeys`.
     EncryptionStatus {},
     /// Gets the message, byte and consumer counts of each open stream, by group.
     Counters {},
+    /// Gets what has stalled in the streams that this node leads, by group, with up to `limit` consumers in all. The
+    /// consumers of MQTT sessions are left out, because they wait while their device is offline.
+    ListStalls {
+        limit: usize,
+    },
     /// Gets the bytes in this node's replicas, by each account that has any.
     LocalUsage {},
     /// Gets the stored bytes of those `groups` that are open.
@@ -190,6 +197,7 @@ pub enum OperationReply {
     Inspect(BTreeMap<u32, ReplicaProblem>),
     EncryptionStatus(EncryptionProgress),
     Counters(BTreeMap<u32, StreamCounts>),
+    ListStalls(BTreeMap<u32, Stalls>),
     LocalUsage(BTreeMap<u32, StoredBytes>),
     StreamSizes(BTreeMap<u32, u64>),
     StreamStates(BTreeMap<u32, StreamState>),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::StreamExchange;
-use natsfleet_streams::api::{Command, Query, StreamState};
+use natsfleet_streams::api::{Command, Query, Stalls, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::Role;
@@ -387,6 +387,20 @@ impl Replicas {
             self.process_effects(group);
         }
         Some(state)
+    }
+
+    /// Returns what has stalled in the streams that this node leads, with up to `limit` consumers.
+    pub(crate) fn stalls(&mut self, mut limit: usize) -> BTreeMap<u32, Stalls> {
+        let mut found = BTreeMap::new();
+        for (&group, replica) in self.by_group.iter_mut().filter(|(_, replica)| replica.is_leader()) {
+            let is_mqtt = replica.stream().setup().name.starts_with("$MQTT_");
+            let stalls = replica.stream_mut().stalls(if is_mqtt { 0 } else { limit }, self.now_ns);
+            limit -= stalls.consumers.len();
+            if !stalls.consumers.is_empty() || !stalls.dead_letters.is_empty() {
+                found.insert(group, stalls);
+            }
+        }
+        found
     }
 
     /// Exports messages in backup format.

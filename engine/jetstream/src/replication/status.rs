@@ -56,14 +56,17 @@ pub(crate) fn group(raft: &Raft, replicas: &Replicas, meta: &MetaGroup, group: u
 /// Returns the status of all replicas and of the disk.
 pub(crate) fn node(
     raft: &mut Raft,
-    replicas: &Replicas,
+    replicas: Option<&Replicas>,
     meta: &MetaGroup,
     reads: ReadCounters,
     indexes: &IndexCache,
     now_ns: u64,
 ) -> NodeStatus {
-    let groups = replicas.iter().map(|(id, _)| id).chain([META]);
-    let groups = groups.filter_map(|id| Some((id, group(raft, replicas, meta, id, now_ns)?))).collect();
+    let describe = |replicas: &Replicas| {
+        let ids = replicas.iter().map(|(id, _)| id).chain([META]);
+        ids.filter_map(|id| Some((id, group(raft, replicas, meta, id, now_ns)?))).collect()
+    };
+    let groups = replicas.map(describe).unwrap_or_default();
     let wal = raft.files();
     let (total_bytes, free_bytes) = wal.disk().map_or((0, 0), |disk| (disk.total, disk.free));
     let disk = DiskStatus {

@@ -169,9 +169,16 @@ impl StreamWorker {
                 let statuses = groups.into_iter().filter_map(|group| Some((group, status(self, group)?)));
                 return reply(OperationReply::GroupStatuses(statuses.collect()));
             }
-            Operation::Status {} => {
+            Operation::Status { with_groups } => {
                 let reads = *self.direct_gets.counters();
-                let status = status::node(&mut self.raft, &self.replicas, &self.meta, reads, &self.index_cache, now_ns);
+                let status = status::node(
+                    &mut self.raft,
+                    with_groups.then_some(&self.replicas),
+                    &self.meta,
+                    reads,
+                    &self.index_cache,
+                    now_ns,
+                );
                 return reply(OperationReply::Status(Box::new(status)));
             }
             Operation::Inspect {} => {
@@ -195,6 +202,7 @@ impl StreamWorker {
                 });
                 return reply(OperationReply::Counters(counts.collect()));
             }
+            Operation::ListStalls { limit } => return reply(OperationReply::ListStalls(self.replicas.stalls(limit))),
             Operation::LocalUsage {} => {
                 return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))
             }

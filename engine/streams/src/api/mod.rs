@@ -31,7 +31,8 @@ pub use error::ApiError;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
     ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages, PriorityGroupState,
-    Query, QueryReply, SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
+    Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls, StoredMessage, StreamState, StreamView,
+    StuckLetters,
 };
 
 /// Highest supported `Nats-Required-Api-Level`.

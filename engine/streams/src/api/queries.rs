@@ -127,6 +127,27 @@ pub struct DeadLetterBacklog {
     pub error: String,
 }
 
+/// What has stopped moving in a stream.
+#[derive(Debug, Default)]
+pub struct Stalls {
+    pub consumers: Vec<StalledConsumer>,
+    pub dead_letters: Vec<StuckLetters>,
+}
+
+/// A consumer whose oldest message has been waiting since `since_ns`.
+#[derive(Debug)]
+pub struct StalledConsumer {
+    pub view: ConsumerView,
+    pub since_ns: i64,
+}
+
+/// Dead letters that their stream has not stored since `since_ns`.
+#[derive(Debug)]
+pub struct StuckLetters {
+    pub backlog: DeadLetterBacklog,
+    pub since_ns: i64,
+}
+
 /// The `message` in a response to `STREAM.MSG.GET`. `hdrs` and `data` are in base64.
 #[derive(Debug, Serialize)]
 pub struct StoredMessage {

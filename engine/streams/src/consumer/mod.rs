@@ -21,6 +21,7 @@ mod pull;
 mod push;
 mod recent;
 mod registry;
+mod stall;
 mod start;
 mod state;
 mod status;
@@ -109,6 +110,7 @@ struct LeaderState {
     active_ns: i64,
     /// Since when delivery has been possible but has not happened.
     stuck_since_ns: i64,
+    oldest: stall::Oldest,
     /// Whether the consumer is in the registry's ready list.
     queued: bool,
     /// The deadline registered in the registry's timer heap.
@@ -195,6 +197,7 @@ impl Consumer {
             push: PushState::new(&self.config, setup.payload_bytes_max, now_ns),
             ack_due_ns: NEVER,
             active_ns: now_ns,
+            oldest: stall::Oldest::unknown(now_ns),
             scheduled_ns: NEVER,
             delivered_ns: self.leader.delivered_ns,
             acked_ns: self.leader.acked_ns,

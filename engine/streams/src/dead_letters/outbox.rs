@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::letter::Letter;
 use super::queue::{Load, Queue};
 use super::wire::{read_text, Receipt};
-use crate::api::{ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage};
+use crate::api::{ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage, StuckLetters};
 use crate::api::{Effects, StreamContext};
 use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
@@ -162,6 +162,13 @@ impl Outbox {
             (pending > 0).then(|| DeadLetterBacklog { stream: target.clone(), pending, error: queue.error().into() })
         };
         self.queues.iter().filter_map(describe).collect()
+    }
+
+    /// Lists the queues that their target fails to store.
+    pub(crate) fn stuck(&self) -> Vec<StuckLetters> {
+        let failing = self.describe(None).into_iter().filter(|backlog| !backlog.error.is_empty());
+        let since_ns = |target: &String| self.queues.get(target).map_or(0, Queue::first_attempt_ns);
+        failing.map(|backlog| StuckLetters { since_ns: since_ns(&backlog.stream), backlog }).collect()
     }
 
     /// Lists a consumer's waiting letters as unacknowledged in its backup, whose format has no place for an outbox.

@@ -50,6 +50,8 @@ impl Load {
 struct Attempts {
     due_ns: i64,
     sent: i64,
+    /// The time of the first attempt.
+    first_ns: i64,
     unanswered: i64,
     /// Why the letters are stuck; empty if they are not.
     error: String,
@@ -78,6 +80,10 @@ impl Queue {
 
     pub(super) fn error(&self) -> &str {
         &self.attempts.error
+    }
+
+    pub(super) fn first_attempt_ns(&self) -> i64 {
+        self.attempts.first_ns
     }
 
     pub(super) fn due_ns(&self) -> i64 {
@@ -116,6 +122,9 @@ impl Queue {
         store: &mut Store<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
+        if self.attempts.sent == 0 {
+            self.attempts.first_ns = now_ns;
+        }
         self.attempts.sent += 1;
         self.attempts.due_ns = now_ns + RETRY_STEP_NS * self.attempts.sent.min(ATTEMPTS_BEFORE_REPORT);
         let mut batch = Batch::begin(&ctx.setup.name, epoch);

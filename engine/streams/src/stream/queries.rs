@@ -3,7 +3,9 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 use super::Stream;
-use crate::api::{ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, StreamState, StreamView};
+use crate::api::{
+    ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, StalledConsumer, Stalls, StreamState, StreamView,
+};
 use crate::backup::push_entries;
 use crate::consumer::Consumer;
 use crate::entry::InboundMessage;
@@ -53,6 +55,18 @@ impl<B: BlockStorage> Stream<B> {
                 QueryReply::Consumers(views.collect())
             }
         })
+    }
+
+    /// Returns up to `limit` stalled consumers and the stuck dead letters of a stream that this node leads.
+    pub fn stalls(&mut self, limit: usize, now_ns: i64) -> Stalls {
+        let mut unused = Effects::default();
+        let ctx = &mut self.env.context(&mut unused);
+        let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
+        let stalled = consumers.iter_mut().filter_map(|consumer| {
+            let since_ns = consumer.stalled_since_ns(ctx.store, now_ns)?;
+            Some(StalledConsumer { view: consumer.view(&ctx), since_ns })
+        });
+        Stalls { consumers: stalled.take(limit).collect(), dead_letters: self.dead_letters.outbox().stuck() }
     }
 
     /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer.

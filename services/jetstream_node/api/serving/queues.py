@@ -11,7 +11,7 @@ import trio
 
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.transport.publisher import Publisher
-from services.shared.telemetry.log import Logger
+from services.shared.telemetry.log import About, Logger
 
 T = TypeVar("T")
 
@@ -122,7 +122,9 @@ class OverloadReporter:
             self._changed = trio.Event()
             dropped, reported = self._dropped - reported, self._dropped
             for account, count in self._rejected.items():
-                self._log.warn(f"JetStream API queue limit reached, rejected {count} requests of account {account}")
+                self._log.warn(
+                    f"JetStream API queue limit reached, rejected {count} requests of account {account}", About(account)
+                )
             if dropped:
                 self._log.warn(f"JetStream API dropped {dropped} requests that arrived too fast to be rejected")
             if self._publisher.system is not None:

@@ -43,6 +43,11 @@ class ConnzOptions(RequestOptions, frozen=True, kw_only=True):
     user: str = ""
     acc: str = ""
     filter_subject: str = ""
+    # The console's own filters. Unlike the others, they apply to `total`.
+    only_clients: bool = False
+    only_mqtt: bool = False
+    search: str = ""
+    """A part of the name, user, account, address or MQTT client ID. Case is ignored."""
 
 
 _TYPES: Final = {
@@ -143,6 +148,7 @@ def can_page_by_cid(options: ConnzOptions) -> bool:
         options.sort in ("", "cid")
         and options.state == OPEN
         and not (options.filter_subject or options.cid or options.user or options.mqtt_client)
+        and not (options.only_mqtt or options.search)
     )
 
 
@@ -160,6 +166,10 @@ def select(
     """
     offset, limit = page_bounds(options)
     selected = [row for row in rows if account is None or row.view.account == account]
+    if options.only_mqtt:
+        selected = [row for row in selected if _TYPES.get(row.metadata.connection_type) == "mqtt"]
+    if search := options.search.casefold():
+        selected = [row for row in selected if search in _searchable_text(row.metadata)]
     total = len(selected)
     if options.filter_subject:
         matching = matching_subscribers(selected)
@@ -174,6 +184,11 @@ def select(
     selected.sort(key=lambda row: row.view.cid)
     selected.sort(key=lambda row: key(row, clock), reverse=descending)
     return Page(rows=selected[offset : offset + limit], total=total, offset=offset, limit=limit)
+
+
+def _searchable_text(metadata: ConnectionMetadata) -> str:
+    address = f"{metadata.ip}:{metadata.port}"
+    return " ".join((metadata.name, metadata.user, metadata.account, address, metadata.mqtt_client)).casefold()
 
 
 class ProxyInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):

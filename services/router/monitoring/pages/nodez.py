@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from services.router.connections.recent_failures import sum_login_failures
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.node import Options
 from services.shared.files.text import decode_trimmed_lines
@@ -46,6 +47,9 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         for account in options.accounts
         if account.claims is not None and account.claims.expires_s
     ]
+    now_s = sources.wall_ns() / 1e9
+    logins = [sources.failures.logins(now_s), *(counters.logins for counters in sources.siblings())]
+    connected = {(leaf.name, leaf.account) for leaf in sources.leafnodes()}
     return RouterReport(
         version=PRODUCT_VERSION,
         has_jetstream=options.jetstream is not None,
@@ -55,6 +59,10 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         leaf_remotes=sum(not remote.disabled for remote in remotes),
         leaf_remotes_connected=sum(leaf.solicited for leaf in sources.leafnodes()),
         internal_errors=sources.internal_errors(),
+        login_failures=sum_login_failures(logins),
+        departed_leafnodes=[
+            each for each in sources.failures.departed(now_s) if (each.name, each.account) not in connected
+        ],
     )
 
 

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
+from services.shared.system.reports import LoginFailures
 
 T = TypeVar("T")
 
@@ -38,11 +39,15 @@ class Counters(msgspec.Struct):
 
     totals: Totals = Totals()
     accounts: dict[str, AccountCounters] = {}
+    logins: LoginFailures = LoginFailures()
 
     @classmethod
-    def from_engine(cls, totals: Totals, accounts: Iterable[tuple[str, AccountView]]) -> Counters:
+    def from_engine(
+        cls, totals: Totals, accounts: Iterable[tuple[str, AccountView]], logins: LoginFailures
+    ) -> Counters:
         """Build the counters from the engine's totals and account views."""
         return cls(
+            logins=logins,
             totals=replace(totals, subs=0),  # Each router already counts the others' interest among its subscriptions.
             accounts={
                 name: AccountCounters(view.connections, view.traffic, view.slow_consumers, view.servers)

@@ -74,6 +74,16 @@ class DomainOptions(Struct, frozen=True, kw_only=True):
     """`will_extend`, `no_extend` or empty."""
 
 
+class ConsoleOptions(Struct, frozen=True, kw_only=True):
+    """`fleet { console { ... } }`."""
+
+    login: bool | None = None
+    """None leaves the choice to the command: only `up` offers the login."""
+    server: str = ""
+    """The URL at which the console logs in, if that is not this node's client port."""
+    ca_file: str = ""
+
+
 class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
@@ -95,6 +105,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Switch to the newest stored format as soon as all nodes can read it."""
     monitor_hub: bool = False
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
+    console: ConsoleOptions = ConsoleOptions()
+    log_format: str = "text"
     account_server: AccountServerOptions | None = None
     """The resolver's HTTP listener."""
     restrict_reads: frozenset[str] = frozenset()

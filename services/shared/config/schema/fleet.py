@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.account_server import AccountServerOptions
-from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
+from services.shared.config.options.node import ConsoleOptions, FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.schema.rules import Entry, boolean, go_type, integer, read_block, string, table
 from services.shared.wire.quote import quote
 
@@ -76,6 +76,24 @@ def _role_link(entry: Entry) -> RoleLinkOptions:
     return link
 
 
+def _console(entry: Entry) -> ConsoleOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected console to be a map, got {go_type(entry.value.data)}")
+    return apply_fields(ConsoleOptions(), read_block(entry.value.data, _CONSOLE_RULES, entry.context))
+
+
+def _console_server(entry: Entry) -> str:
+    if "@" in (url := string(entry)):
+        raise entry.error("the console's server must have no credentials, because each user logs in with their own")
+    return url
+
+
+def _log_format(entry: Entry) -> str:
+    if (name := string(entry)) not in ("text", "json"):
+        raise entry.error(f"log_format must be text or json, got {quote(name)}")
+    return name
+
+
 def _link_address(entry: Entry) -> LinkAddress:
     text = string(entry)
     if text.startswith("unix:"):
@@ -102,6 +120,11 @@ _LINK_RULES: Final = table(
     ("listen", "listen", _link_address),
     ("token", "token", _link_token),
 )
+_CONSOLE_RULES: Final = table(
+    ("login", "login", boolean),
+    ("server", "server", _console_server),
+    ("ca_file", "ca_file", string),
+)
 _RULES: Final = table(
     ("routers", "routers", _routers),
     ("pending_bytes_max", "pending_bytes_max", _size_or_automatic),
@@ -113,6 +136,8 @@ _RULES: Final = table(
     ("auto_finalize", "auto_finalize", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("restrict_reads", "restrict_reads", _account_names),
+    ("console", "console", _console),
+    ("log_format", "log_format", _log_format),
     ("role_link", "role_link", _role_link),
     ("account_server", "account_server", _account_server),
 )

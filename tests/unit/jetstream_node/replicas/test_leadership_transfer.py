@@ -47,7 +47,7 @@ async def test_stream_drains_until_transfer_ends(
         store,
         lifecycle=lifecycle,
         leaders=leaders,
-        log=Logger(lambda level, text: None),
+        log=Logger(lambda level, text, about: None),
     )
     with trio.move_on_after(2 * TRANSFER_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
@@ -80,7 +80,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         store,
         lifecycle=lifecycle,
         leaders=LeaderTracker(ME),
-        log=Logger(lambda level, text: None),
+        log=Logger(lambda level, text, about: None),
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(reconciler.run, coordinator)

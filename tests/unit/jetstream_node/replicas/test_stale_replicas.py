@@ -41,7 +41,7 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         store,
         lifecycle=unused,
         leaders=LeaderTracker(ME),
-        log=Logger(lambda level, text: None),
+        log=Logger(lambda level, text, about: None),
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(reconciler.run, SimpleNamespace(catch_up=trio.lowlevel.checkpoint), [1, 2, 3])

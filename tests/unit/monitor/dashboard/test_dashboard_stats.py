@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from services.monitor.dashboard.page import render_dashboard
+from services.monitor.console.endpoints import render_shell
 from services.monitor.dashboard.stats import (
     build_account_stats,
     build_consumer_stats,
@@ -85,7 +85,7 @@ def test_consumers_are_sorted_by_backlog() -> None:
 
 
 def test_page_is_self_contained_and_sets_csp() -> None:
-    page = render_dashboard()
+    page = render_shell()
     text = page.body.decode().replace("http://www.w3.org/2000/svg", "")
     assert "http://" not in text
     assert "https://" not in text

@@ -18,17 +18,22 @@ from services.monitor.cluster.endpoints import ClusterEndpoints
 from services.monitor.dashboard.endpoints import Dashboard
 from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
+from services.monitor.on_demand import OnDemand
 from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.monitor.system.history import History
 from services.monitor.system.link import ReplyHandler
 from services.monitor.web.pprof import PprofSite
 from services.monitor.web.site import Site
-from services.shared.process.role_plan import Identity
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.system import reports
+from services.shared.telemetry.log import Logger
 from tests.kit.recorded_pages import load_recorded_page
 
 PAGES = (
     *("/metrics", "/metrics?names=exporter", "/ui/data", "/safe-to-stop", "/why/quorum", "/why/delivery"),
     *("/why/stall?account=A&stream=S", "/varz?server=*", "/raftz", "/healthz", "/healthz?server=*", "/stacksz"),
+    *("/problems", "/ui/page", "/ui/page?page=server&server=n1", "/ui/page?page=connections", "/ui/page?page=gateways"),
     *("/debug/pprof/cmdline", "/debug/pprof/heap"),
 )
 REMOVED = object()
@@ -111,10 +116,12 @@ class FakeLink:
 
 def get(page: str, link: FakeLink) -> httpx.Response:
     """Request a page. An exception in its handler reaches the caller."""
-    servers = ServerQueryClient(link, Identity(server_id="N1", server_name="n1", xkey=""))
+    servers = ServerQueryClient(link, identity := Identity(server_id="N1", server_name="n1", xkey=""))
     site, cluster = Site(servers, configured_base_path=""), ClusterEndpoints(servers)
     site.add_route("/metrics", MetricsEndpoint(servers, requests={}, processes=tuple).serve)
     site.add_route("/ui/data", Dashboard(servers).serve_data)
+    plan = RolePlan(role="monitor", options=Options(), identity=identity, sockets={}, node_pid=1, started_ns=0)
+    OnDemand(plan, servers, History(), Logger(print)).add_routes(site)
     site.add_route("/why/delivery", ExplainEndpoints(servers).delivery)
     site.add_route("/why/quorum", cluster.why_quorum)
     site.add_route("/why/stall", cluster.why_stall)

@@ -57,7 +57,7 @@ class RunningRouter:
         )
         self.core = build_core(plan, create_logger(plan, None), entropy=os.urandom(ENTROPY_BYTES))
         self.router = Router(plan, None, self.core, nursery)
-        self.core.log._emit = lambda level, text: self._logged.send_nowait((level, text))
+        self.core.log._emit = lambda level, text, about: self._logged.send_nowait((level, text))
 
     async def next_log(self) -> tuple[str, str]:
         """Return the next (level, message) log entry."""

@@ -49,7 +49,9 @@ class Router:
         numbers = AccountNumbers()
         for name in ("SYS", "APP"):
             self.engine.install_account(numbers.number(name))
-        system_client = SystemClient(engine=self.engine, log=Logger(lambda level, text: None), options=options.log)
+        system_client = SystemClient(
+            engine=self.engine, log=Logger(lambda level, text, about: None), options=options.log
+        )
         self.statistics = 0
         self.seq = 0
         source = EventSource(

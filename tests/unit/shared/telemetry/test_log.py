@@ -53,7 +53,7 @@ def test_long_message_is_truncated() -> None:
 def test_internal_errors_are_all_counted_and_logged_once_per_place_and_interval() -> None:
     emitted: list[str] = []
     counted: list[None] = []
-    log = Logger(lambda level, text: emitted.append(text))
+    log = Logger(lambda level, text, about: emitted.append(text))
     log.on_internal_error = lambda: counted.append(None)
     for place, now_ns in (("a", 0), ("a", 1), ("b", 2), ("a", 3), ("a", TRACEBACK_INTERVAL_NS)):
         log.internal_error(place, lambda place=place: [place, "frame"], now_ns=now_ns)
@@ -63,7 +63,7 @@ def test_internal_errors_are_all_counted_and_logged_once_per_place_and_interval(
 
 def test_disabled_levels_are_not_emitted() -> None:
     emitted: list[tuple[str, str]] = []
-    log = Logger(lambda level, text: emitted.append((level, text)), debug=True)
+    log = Logger(lambda level, text, about: emitted.append((level, text)), debug=True)
     log.debug("d")
     log.trace("t")
     log.warn("w")

@@ -7,6 +7,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.process.role_plan import Identity
+from services.shared.telemetry.release import PRODUCT_VERSION
 from services.supervisor.log.banner import has_plaintext_passwords, monitor_lines, ready_lines, startup_lines
 from services.supervisor.node.plan import plan_node
 
@@ -25,6 +26,7 @@ def test_startup_lines_match_nats_server_order() -> None:
         ("INF", "Starting nats-server"),
         ("INF", "  Version:  2.15.1"),
         ("INF", "  Git:      [abcdef1]"),
+        ("INF", f"  Product:  natsfleet {PRODUCT_VERSION}"),
         ("INF", "  Name:     n1"),
         ("INF", "  ID:       NID"),
         ("WRN", "Plaintext passwords detected, use nkeys or bcrypt"),

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.config.options.node import FleetOptions, Options
+from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
 from services.supervisor.node.plan import ListenerSpec, PlanError, options_for_up, plan_node
@@ -85,9 +85,14 @@ def test_listen_errors_match_nats_server() -> None:
 
 def test_up_defaults_do_not_override_options() -> None:
     assert options_for_up(Options()) == Options(
-        http_port=8222, jetstream=JetStreamOptions(), store_dir="data", fleet=FleetOptions(data_dir="data")
+        http_port=8222,
+        jetstream=JetStreamOptions(),
+        store_dir="data",
+        fleet=FleetOptions(data_dir="data", console=ConsoleOptions(login=True)),
     )
-    explicit = Options(https_port=1, jetstream_disabled=True, fleet=FleetOptions(data_dir="x"))
+    explicit = Options(
+        https_port=1, jetstream_disabled=True, fleet=FleetOptions(data_dir="x", console=ConsoleOptions(login=False))
+    )
     assert options_for_up(explicit) == explicit
 
 

@@ -63,7 +63,7 @@ async def open_api(
 ) -> AsyncIterator[ApiHarness]:
     settings = JetStreamOptions(max_memory_bytes=1000, max_file_bytes=1000)
     options = Options(jetstream=settings, store_dir=str(directory))
-    log = Logger(lambda level, text: None, debug=False, trace=False)
+    log = Logger(lambda level, text, about: None, debug=False, trace=False)
     resources = open_resources(
         options, log, name="n1", seed=1, random_bytes=bytes, host_memory_bytes=1 << 30, temp_dir=str(directory)
     )

@@ -1,0 +1,119 @@
+"""Finds what is wrong with this node's streams, without describing the healthy ones."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.monitoring.incidents import IncidentReporter
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.info import Origins
+from services.jetstream_node.storage.directory import list_quarantined
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Registry
+from services.shared.engine.operations import ListStalls
+from services.shared.system import reports
+from services.shared.system.sources import Source
+
+LISTED_MAX: Final = 100
+"""The limit on each kind of finding."""
+INCIDENT_S: Final = 3600
+"""How long a repair, a loss or a recovery is reported."""
+
+
+def list_sources(origins: Origins) -> list[Source]:
+    """Return a stream's mirror or its sources."""
+    infos = [origins.mirror] if origins.mirror else origins.sources
+    return msgspec.convert(msgspec.to_builtins(infos), list[Source])
+
+
+class Inspector:
+    """Collects the `findings` of a `GROUPZ` report. `directory` is the store's."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        registry: Registry,
+        nodes: Membership,
+        leaders: LeaderTracker,
+        info_builder: InfoBuilder,
+        incidents: IncidentReporter,
+        *,
+        directory: str,
+    ) -> None:
+        self._store = store
+        self._registry = registry
+        self._nodes = nodes
+        self._leaders = leaders
+        self._info_builder = info_builder
+        self._incidents = incidents
+        self._directory = directory
+
+    async def inspect(self, unhealthy: Mapping[int, str]) -> reports.Findings:
+        """Return the findings. `unhealthy` has the groups whose local replica has a problem."""
+        stalls, now_s = await self._store.operate(ListStalls(LISTED_MAX)), time.time()
+        named = [(name, found) for group, found in stalls.items() if (name := self._name(group))]
+        degraded = self._list_degraded(unhealthy)
+        return reports.Findings(
+            degraded=degraded[:LISTED_MAX],
+            degraded_total=len(degraded),
+            stalled=[
+                reports.StalledConsumer(
+                    name, msgspec.convert(each.view, reports.ConsumerStatus, from_attributes=True), each.since_ns / 1e9
+                )
+                for name, found in named
+                for each in found.consumers
+            ],
+            stuck_letters=[
+                reports.StuckLetters(
+                    name, each.backlog.stream, each.backlog.pending, each.backlog.error, each.since_ns / 1e9
+                )
+                for name, found in named
+                for each in found.dead_letters
+            ][:LISTED_MAX],
+            silent_sources=await self._list_silent_sources(now_s),
+            incidents=[each for each in self._incidents.recent if each.time_s > now_s - INCIDENT_S],
+            damaged=[name for group in self._incidents.damaged_groups[:LISTED_MAX] if (name := self._name(group))],
+            quarantined=len(list_quarantined(self._directory)),
+        )
+
+    def _name(self, group: int) -> reports.StreamName | None:
+        if group not in self._registry.by_group:
+            return None
+        account, stream = self._registry.by_group[group]
+        return reports.StreamName(account.name, stream.name)
+
+    def _list_degraded(self, unhealthy: Mapping[int, str]) -> list[reports.StreamName]:
+        """Return the streams that may lack a replica, starting with those that have the smallest share of theirs."""
+        online, found = {node.node_id for node in self._nodes.online_nodes()}, list[tuple[float, str, str]]()
+        for group, (account, stream) in self._registry.by_group.items():
+            peers, wanted = stream.assignment.peers, stream.config.num_replicas
+            if group in unhealthy or len(peers) < wanted or not online.issuperset(peers):
+                working = len(online.intersection(peers)) - (group in unhealthy)
+                found.append((working / max(len(peers), 1), account.name, stream.name))
+        return [reports.StreamName(account, stream) for _, account, stream in sorted(found)]
+
+    async def _list_silent_sources(self, now_s: float) -> list[reports.SilentSource]:
+        silent = list[reports.SilentSource]()
+        streams = self._registry.by_group.values()
+        for account, stream in [each for each in streams if each[1].config.mirror or each[1].config.sources]:
+            if self._leaders.is_leader(stream.group) and len(silent) < LISTED_MAX:
+                with suppress(ApiError):  # deleted concurrently
+                    silent += [
+                        reports.SilentSource(
+                            reports.StreamName(account.name, stream.name),
+                            f"{source.name} {source.external.api}".strip(),
+                            source.problem,
+                            now_s - source.active / 1e9 if source.active >= 0 else 0,
+                        )
+                        for source in list_sources(await self._info_builder.origins(stream))
+                        if source.problem
+                    ]
+        return silent[:LISTED_MAX]

@@ -1,0 +1,141 @@
+"""Builds the response to `STREAMZ`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from heapq import nlargest
+from operator import attrgetter
+
+import msgspec
+from msgspec.structs import replace
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.monitoring.findings import list_sources
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.schema.config import encode_config
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Consumer, Registry, Stream
+from services.shared.engine import queries
+from services.shared.engine.operations import Counters
+from services.shared.system.reports import ConsumerStatus
+from services.shared.system.stream_lists import (
+    BUCKET_PREFIXES,
+    ConsumerRow,
+    StreamDetail,
+    StreamRow,
+    Streamz,
+    StreamzOptions,
+    WaitingLetters,
+    first_streams,
+)
+
+
+class StreamLister:
+    """Describes the streams that this node leads, and its share of those without a leader."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        registry: Registry,
+        nodes: Membership,
+        leaders: LeaderTracker,
+        info_builder: InfoBuilder,
+    ) -> None:
+        self._store = store
+        self._registry = registry
+        self._nodes = nodes
+        self._leaders = leaders
+        self._info_builder = info_builder
+
+    async def report(self, options: StreamzOptions) -> Streamz:
+        """Return the list, or the one stream, that `options` asks for."""
+        if not options.stream:
+            return await self._list(options)
+        for account in self._registry.accounts.values():
+            if account.name == options.account and (stream := account.streams.get(options.stream)):
+                with suppress(ApiError):  # deleted concurrently, or not open yet
+                    return await self._describe(stream, options)
+                break
+        return Streamz()
+
+    async def _list(self, options: StreamzOptions) -> Streamz:
+        counts, search = await self._store.operate(Counters()), options.search.casefold()
+        online, local_id = sorted(node.node_id for node in self._nodes.online_nodes()), self._leaders.local_id
+        rows, local_name = list[StreamRow](), self._nodes.name_of(local_id)
+        for group, (account, stream) in self._registry.by_group.items():
+            config, leader = stream.config, self._leaders.leader_of(group)
+            if leader not in (0, local_id) or options.account not in ("", account.name):
+                continue
+            if options.buckets and not config.name.startswith(BUCKET_PREFIXES):
+                continue
+            if search and search not in " ".join((account.name, config.name, *(config.subjects or ()))).casefold():
+                continue
+            if leader and (count := counts.get(group)):
+                figures = count.messages, count.bytes, count.consumer_count
+                rows.append(
+                    StreamRow(account.name, config.name, local_name, config.num_replicas, config.storage, *figures)
+                )
+            # Only a host knows whether the stream has a leader.
+            elif (
+                next((node for node in online if node in stream.assignment.hosts), *online[:1] or [local_id])
+                == local_id
+            ):
+                rows.append(StreamRow(account.name, config.name, "", config.num_replicas, config.storage))
+        return Streamz(first_streams(rows, options.stream_order, options.limit), len(rows))
+
+    async def _describe(self, stream: Stream, options: StreamzOptions) -> Streamz:
+        config = stream.config
+        row = StreamRow(options.account, stream.name, "", config.num_replicas, config.storage)
+        detail = StreamDetail(
+            config=stream.encoded_config, subjects=list(config.subjects or ()), created=stream.created
+        )
+        if not self._leaders.is_leader(stream.group):
+            return Streamz([row], 1, detail)
+        view = await self._store.query(stream.group, queries.InfoRequest())
+        state, consumers = view.state, _select(stream, options)
+        leader = self._nodes.name_of(self._leaders.local_id)
+        row = replace(row, leader=leader, messages=state.messages, bytes=state.bytes, consumers=state.consumer_count)
+        detail = replace(
+            detail,
+            first_seq=state.first_seq,
+            last_seq=state.last_seq,
+            last_time=state.last_ts if state.messages else "",
+            sources=list_sources(await self._info_builder.origins(stream)),
+            dead_letters=msgspec.convert(view.dead_letters, list[WaitingLetters], from_attributes=True),
+            consumers=await self._page(stream, consumers, options),
+            consumers_found=len(consumers),
+        )
+        return Streamz([row], 1, detail)
+
+    async def _page(self, stream: Stream, consumers: dict[str, Consumer], options: StreamzOptions) -> list[ConsumerRow]:
+        page, names = slice(options.offset, options.offset + options.limit), sorted(consumers)
+        if options.consumer_order == "name":
+            views = await self._store.query(stream.group, queries.Consumers(names[page]))
+        else:
+            views = await self._store.query(stream.group, queries.Consumers(names))
+            views = nlargest(page.stop, views, key=attrgetter(options.consumer_order))[page]
+        return [
+            ConsumerRow(
+                status=msgspec.convert(view, ConsumerStatus, from_attributes=True),
+                description=consumers[view.name].config.description,
+                created=consumers[view.name].created,
+                is_paused=view.paused,
+                delivered_seq=view.delivered.stream_seq,
+                ack_floor_seq=view.ack_floor.stream_seq,
+                config=encode_config(consumers[view.name].config) if options.consumer else None,
+            )
+            for view in views
+        ]
+
+
+def _select(stream: Stream, options: StreamzOptions) -> dict[str, Consumer]:
+    search = options.search.casefold()
+    return {
+        name: consumer
+        for name, consumer in stream.consumers.items()
+        if options.consumer in ("", name)
+        and not consumer.config.direct
+        and (not search or search in f"{name} {consumer.config.description}".casefold())
+    }

@@ -1,0 +1,124 @@
+// Renders the sections of `pages/layout.py`.
+
+const SEARCH_DELAY_MS = 250;
+const LABEL_CHARS_MAX = 12;
+
+const withParameters = (changes) => {
+  const parameters = new URLSearchParams(location.search);
+  for (const [name, value] of Object.entries(changes)) value ? parameters.set(name, value) : parameters.delete(name);
+  return `?${parameters}`;
+};
+
+const renderFacts = ({ items, is_large: isLarge }) => {
+  const shown = Object.entries(items).filter(([, value]) => value !== "");
+  const isLong = (value) => (value.text ?? value).length > 32;
+  const item = ([label, value]) => html("div", { class: isLong(value) && "long" }, html("dt", {}, label), html("dd", {}, renderValue(value)));
+  return [html("dl", { class: isLarge && "large" }, shown.map(item))];
+};
+
+const renderPager = ({ offset, total, reachable, size }) => {
+  const end = Math.min(offset + size, total), number = (value) => value.toLocaleString("en");
+  const step = (label, to, isPossible) => isPossible && html("a", { href: withParameters({ offset: to }) }, label);
+  const last = Math.floor((reachable - 1) / size) * size;
+  const limit = reachable < total && `In this order, the list ends after ${number(reachable)} rows.`;
+  return html("nav", { class: "controls", "aria-label": "Pages" },
+    html("span", { class: "muted count" }, offset < total ? `${number(offset + 1)} to ${number(end)} of ${number(total)}` : ""),
+    step("First", 0, offset > 0), step("Previous", Math.max(offset - size, 0), offset > 0),
+    step("Next", offset + size, end < reachable), step("Last", last, end < reachable),
+    limit && html("span", { class: "muted" }, limit));
+};
+
+const renderTable = ({ title, columns, rows, empty, paging, more }) => {
+  const header = ({ title: label, sort, is_number: isNumber }) => {
+    const order = paging && sort === paging.sort && (isNumber ? "descending" : "ascending");
+    const content = paging && sort ? html("a", { href: withParameters({ sort, offset: 0 }) }, label) : label;
+    return html("th", { scope: "col", class: isNumber && "number", "aria-sort": order }, content);
+  };
+  const cell = (row) => (column, at) =>
+    html(at ? "td" : "th", { scope: !at && "row", class: column.is_number && "number" }, renderValue(row[at] ?? ""));
+  const body = html("tbody", {}, rows.map((row) => html("tr", {}, columns.map(cell(row)))));
+  const table = html("table", {}, html("thead", {}, html("tr", {}, columns.map(header))), body);
+  const scroller = html("div", { class: "scrollable", tabindex: 0, role: "region", "aria-label": title }, table);
+  return [rows.length ? scroller : html("p", { class: "muted" }, empty), paging && renderPager(paging), more && renderValue(more)];
+};
+
+const renderSearch = (paging, refresh) => {
+  let timer;
+  const input = (event) => {
+    history.replaceState(null, "", withParameters({ search: event.target.value, offset: 0 }));
+    clearTimeout(timer);
+    timer = setTimeout(refresh, SEARCH_DELAY_MS);
+  };
+  const label = `Search by ${paging.search_label}`, value = new URLSearchParams(location.search).get("search") ?? "";
+  return html("input", { type: "search", placeholder: label, "aria-label": label, value, input });
+};
+
+const renderProblems = ({ items, note }) => {
+  const item = ({ problem, href }) => html("li", { class: `problem ${problem.severity}-edge`, "data-kind": problem.kind },
+    html("div", { class: "controls" },
+      html("a", { href, class: problem.severity }, problem.title),
+      html("span", { class: "muted" }, problem.is_first_seen ? "first seen " : "began ", renderTime(problem.since))),
+    html("p", { class: "cause" }, problem.cause),
+    html("p", { class: "muted" }, problem.action));
+  return [items.length > 0 && html("ol", { class: "problems" }, items.map(item)), note && html("p", { class: items.length ? "muted" : "ok" }, note)];
+};
+
+const renderChart = ({ title, svg: picture, legend }) => {
+  const drawn = picture && new DOMParser().parseFromString(picture, "image/svg+xml").documentElement;
+  const caption = html("figcaption", {}, legend.map((text, at) => html("span", { class: drawn && `line-${at}` }, text)));
+  return [html("figure", {}, drawn && fill(drawn, { class: "chart", role: "img", "aria-label": title }, []), caption)];
+};
+
+const renderTopology = ({ width, height, nodes, edges }) => {
+  const edge = (ends) => {
+    const [from, to] = ends.map((at) => nodes[at]);
+    return svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: from.kind === to.kind ? "route" : "remote" });
+  };
+  const shapes = {
+    server: () => svg("circle", { r: 13 }),
+    gateway: () => svg("rect", { x: -18, y: -11, width: 36, height: 22, rx: 5 }),
+    leafnode: () => svg("path", { d: "M0 -13 13 0 0 13 -13 0Z" }),
+  };
+  const node = ({ label, kind, x, y }) => {
+    const short = label.text.length > LABEL_CHARS_MAX ? `${label.text.slice(0, LABEL_CHARS_MAX - 1)}…` : label.text;
+    const state = { warning: ", has a problem", critical: ", has a critical problem" }[label.tone] ?? "";
+    const name = `${kind} ${label.text}${state}`, mark = state && svg("text", { y: 5, class: "mark" }, "!");
+    return svg("a", { href: label.href, "aria-label": name, class: `node ${kind} ${label.tone ?? ""}` },
+      svg("g", { transform: `translate(${x} ${y})` }, svg("title", {}, name), shapes[kind](), mark, svg("text", { y: 30 }, short)));
+  };
+  const caption = html("figcaption", {}, "Circles are servers, boxes are other clusters, and diamonds are leafnodes.");
+  return [html("figure", {}, svg("svg", { class: "topology", viewBox: `0 0 ${width} ${height}` }, edges.map(edge), nodes.map(node)), caption)];
+};
+
+const renderReceiver = (receiver) => {
+  const name = receiver.name || receiver.server || receiver.cluster || (receiver.ip ? `${receiver.ip}:${receiver.port}` : "");
+  const subject = receiver.subscription ? ` subscribed to ${receiver.subscription}` : "";
+  const queue = receiver.queue ? `, queue group ${receiver.queue} (${receiver.weight})` : "";
+  const denied = receiver.denied ? ", blocked by a deny permission" : "";
+  const there = receiver.there?.length > 0 && html("ul", {}, receiver.there.map(renderReceiver));
+  return html("li", {}, `${receiver.hop} ${name}${subject}${queue}${denied}`, there);
+};
+
+const renderDeliveryForm = ({ account }) => {
+  const sentence = html("p", { role: "status" }, "Nothing is published."), receivers = html("ul", { id: "receivers" });
+  const submit = async (event) => {
+    event.preventDefault();
+    const response = await fetch(`why/delivery?${new URLSearchParams({ account, subject: event.target.elements.subject.value })}`);
+    const result = response.ok ? await response.json() : { sentence: await response.text(), cases: [] };
+    sentence.textContent = result.sentence;
+    receivers.replaceChildren(...result.cases.flatMap((entry) => entry.receivers.map(renderReceiver)));
+  };
+  const subject = renderField({ name: "subject", label: "Subject" });
+  return [html("form", { id: "why", class: "controls", submit }, subject, html("button", {}, "Explain")), sentence, receivers];
+};
+
+const RENDERERS = {
+  Facts: renderFacts,
+  Table: renderTable,
+  Problems: renderProblems,
+  Chart: renderChart,
+  Topology: renderTopology,
+  Code: ({ title, text }) => [html("pre", { class: "scrollable", tabindex: 0, role: "region", "aria-label": title }, text)],
+  Tools: renderTools,
+  DeliveryForm: renderDeliveryForm,
+};

@@ -1,0 +1,1 @@
+"""What the console reads and does as a NATS user who has logged in."""

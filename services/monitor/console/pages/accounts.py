@@ -1,0 +1,80 @@
+"""The pages of accounts."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from services.monitor.console.pages.context import Context, NotFoundError
+from services.monitor.console.pages.layout import Cell, Column, DeliveryForm, Facts, Page, Table, Tools, Value, link
+from services.monitor.console.pages.streams import publish_action, stream_table
+from services.monitor.formatting import format_count
+from services.monitor.system.client import ACCOUNT_STATISTICS
+from services.monitor.system.views import Accstatz
+
+_COUNTS: Final = (
+    Column("Connections", "connections", True),
+    Column("Leafnodes", "leafnodes", True),
+    Column("Subscriptions", "subscriptions", True),
+    Column("Messages received", "received", True),
+    Column("Messages sent", "sent", True),
+    Column("Slow consumers", "slow", True),
+)
+
+
+class _Account(NamedTuple):
+    """`counts` follow `_COUNTS`. A message counts on each server that it passes, and so does a subscription."""
+
+    id: str
+    name: str
+    counts: list[int]
+
+
+async def _sum_accounts(context: Context, only: str = "") -> list[_Account]:
+    options = {"include_unused": True, "accounts": [only] if only else []}
+    sums: dict[str, _Account] = {}
+    for page in (await context.ask(ACCOUNT_STATISTICS, options, Accstatz)).values():
+        for row in page.account_statz or ():
+            counts = sums.setdefault(row.acc, _Account(row.acc, row.name or row.acc, [0] * len(_COUNTS))).counts
+            values = (
+                row.conns,
+                row.leafnodes,
+                row.num_subscriptions,
+                row.received.msgs,
+                row.sent.msgs,
+                row.slow_consumers,
+            )
+            counts[:] = map(sum, zip(counts, values, strict=True))
+    return [each for each in sums.values() if only in ("", each.id)]
+
+
+async def accounts(context: Context) -> Page:
+    found = [each for each in await _sum_accounts(context) if context.matches(each.id, each.name)]
+    at = next((at for at, column in enumerate(_COUNTS) if column.sort == context.parameters.sort), None)
+    found.sort(key=lambda each: (0 if at is None else -each.counts[at], each.name))
+    rows: list[list[Value]] = [
+        [Cell(each.name, link("account", account=each.id)), *map(format_count, each.counts)]
+        for each in context.page_of(found)
+    ]
+    paging = context.paging(len(found), "name or key", sort="name" if at is None else _COUNTS[at].sort)
+    return Page(
+        "Accounts", [Table("Accounts", [Column("Account", "name"), *_COUNTS], rows, "None were found.", paging)]
+    )
+
+
+async def account(context: Context) -> Page:
+    name = context.parameters.account
+    if not name or not (found := await _sum_accounts(context, name)):
+        raise NotFoundError(f"No running server has loaded an account {name}.")
+    links = {"Connections": link("connections", account=name), "Leafnodes": link("leafnodes", account=name)}
+    facts: dict[str, Value] = {
+        column.title: Cell(f"{count:,}", links.get(column.title, ""))
+        for column, count in zip(_COUNTS, found[0].counts, strict=True)
+    }
+    sections = [
+        *context.problems(lambda problem: problem.account == name),
+        Facts("Totals over all servers", facts | {"Key": name if name != found[0].name else ""}),
+        await stream_table(context),
+        Tools("Actions", name, [publish_action("")]),
+        DeliveryForm("Who would receive a message?", name),
+    ]
+    return Page(f"Account {found[0].name}", sections, [Cell("Accounts", link("accounts"))])

@@ -1,0 +1,231 @@
+"""The pages of client connections and MQTT sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from services.monitor.console.pages.context import Context, NotFoundError, account_cell, server_cell, time_cell
+from services.monitor.console.pages.layout import (
+    PAGE_ROWS,
+    Action,
+    Cell,
+    Code,
+    Column,
+    Facts,
+    Page,
+    Section,
+    Table,
+    Tools,
+    Value,
+    link,
+)
+from services.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
+from services.monitor.formatting import format_bytes, format_count
+from services.monitor.system.client import ServerRef
+from services.monitor.system.views import Connection, Connz, Peer
+from services.shared.system.stream_lists import StreamzOptions
+from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
+
+SORTED_MAX: Final = 1_000
+"""Each server sends all rows up to the end of the page if the list is sorted, so such a list ends here."""
+CLOSED_MAX: Final = 500
+SUBJECTS_MAX: Final = 200
+_CLOSED: Final = 1
+_ORDERS: Final = {"subs": "subscriptions", "pending": "pending_bytes", "msgs_from": "in_msgs", "msgs_to": "out_msgs"}
+"""The field behind each `sort` option of `CONNZ`."""
+_COLUMNS: Final = (
+    Column("Connection", "cid"),
+    Column("Server"),
+    Column("Account"),
+    Column("User"),
+    Column("Address"),
+    Column("Subscriptions", "subs", True),
+    Column("Pending", "pending", True),
+    Column("Messages from", "msgs_from", True),
+    Column("Messages to", "msgs_to", True),
+    Column("Connected"),
+)
+
+
+class _Client(NamedTuple):
+    server: ServerRef
+    connection: Connection
+
+    @property
+    def cell(self) -> Cell:
+        each = self.connection
+        if each.mqtt_client and not each.stop:
+            return Cell(each.mqtt_client, link("session", account=each.account, name=each.mqtt_client))
+        return Cell(
+            f"{each.name or each.mqtt_client} #{each.cid}".strip(),
+            link("connection", server=self.server.name, cid=each.cid),
+        )
+
+
+def _flatten(pages: Mapping[ServerRef, Connz]) -> list[_Client]:
+    ordered = sorted(pages, key=attrgetter("name"))
+    return [_Client(server, each) for server in ordered for each in pages[server].connections or ()]
+
+
+async def _list(context: Context, title: str, *, only_mqtt: bool) -> Table:
+    parameters = context.parameters
+    sort, offset = parameters.sort if parameters.sort in _ORDERS else "cid", parameters.offset
+    options = {"auth": True, "only_clients": True, "only_mqtt": only_mqtt, "acc": parameters.account}
+    options |= {"search": parameters.search, "sort": sort}
+    is_short = sort != "cid" or offset + PAGE_ROWS <= SORTED_MAX
+    pages = await context.ask(
+        "CONNZ", options | {"limit": min(offset + PAGE_ROWS, SORTED_MAX) if is_short else 1}, Connz
+    )
+    clients = _flatten(pages)
+    if sort != "cid":
+        clients.sort(key=lambda client: -getattr(client.connection, _ORDERS[sort]))
+    shown = list(context.page_of(clients[:SORTED_MAX])) if is_short else []
+    for server in () if is_short else sorted(pages, key=attrgetter("name")):
+        if offset < pages[server].total and len(shown) < PAGE_ROWS:
+            part = options | {"offset": offset, "limit": PAGE_ROWS - len(shown)}
+            shown += _flatten(await context.ask("CONNZ", part, Connz, [server]))
+        offset = max(offset - pages[server].total, 0)
+    total = sum(page.total for page in pages.values())
+    paging = context.paging(
+        total, "name, user, account or address", sort=sort, reachable=total if sort == "cid" else SORTED_MAX
+    )
+    return Table(
+        title,
+        _COLUMNS,
+        [_row(client) for client in shown if _is_wanted(context, client, only_mqtt)],
+        "None were found.",
+        paging,
+    )
+
+
+def _is_wanted(context: Context, client: _Client, only_mqtt: bool) -> bool:
+    """Apply the filters that a nats-server does not know."""
+    each = client.connection
+    texts = each.name, each.authorized_user, each.account, f"{each.ip}:{each.port}", each.mqtt_client
+    return (each.type == "mqtt" or not only_mqtt) and context.matches(*texts)
+
+
+def _row(client: _Client) -> list[Value]:
+    each = client.connection
+    counts = (
+        f"{each.subscriptions:,}",
+        format_bytes(each.pending_bytes),
+        format_count(each.in_msgs),
+        format_count(each.out_msgs),
+    )
+    owner = server_cell(client.server.name), account_cell(each.account), each.authorized_user
+    return [client.cell, *owner, each.address, *counts, time_cell(each.start)]
+
+
+def _scope(context: Context) -> str:
+    parameters = context.parameters
+    return f" on {parameters.server}" * bool(parameters.server) + f" of {parameters.account}" * bool(parameters.account)
+
+
+async def connections(context: Context) -> Page:
+    parameters, table = context.parameters, await _list(context, "Open connections", only_mqtt=False)
+    more = Cell("Recently closed connections", link("closed", server=parameters.server, account=parameters.account))
+    return Page(f"Connections{_scope(context)}", [table, Facts("See also", {"Why clients left": more})])
+
+
+async def closed(context: Context) -> Page:
+    """List the last connections that closed, and why."""
+    options = {"auth": True, "state": _CLOSED, "sort": "stop", "limit": CLOSED_MAX, "acc": context.parameters.account}
+    clients = [
+        client
+        for client in _flatten(await context.ask("CONNZ", options, Connz))
+        if context.matches((each := client.connection).name, each.authorized_user, each.address, each.reason)
+    ]
+    clients.sort(key=lambda client: client.connection.stop.removesuffix("Z"), reverse=True)
+    rows = [
+        [*_row(client)[:5], client.connection.reason, time_cell(client.connection.stop)]
+        for client in context.page_of(clients)
+    ]
+    columns = [*(Column(column.title) for column in _COLUMNS[:5]), Column("Reason"), Column("Closed")]
+    paging = context.paging(len(clients), "name, user, address or reason", sort="")
+    table = Table(f"The last {CLOSED_MAX} of each server", columns, rows, "None were found.", paging)
+    return Page(f"Closed connections{_scope(context)}", [table], [Cell("Connections", link("connections"))])
+
+
+async def sessions(context: Context) -> Page:
+    stored = Cell(
+        "Each stored subscription is a consumer of these streams", link("streams", search=MQTT_MESSAGES_STREAM)
+    )
+    table = await _list(context, "Connected sessions", only_mqtt=True)
+    return Page(f"MQTT sessions{_scope(context)}", [table, Facts("See also", {"Sessions that are offline": stored})])
+
+
+async def _find(context: Context, options: Mapping[str, object]) -> _Client | None:
+    """Return the open connection that the options select, or else the one that closed last."""
+    for state in ({"only_clients": True}, {"state": _CLOSED, "sort": "stop"}):
+        pages = await context.ask("CONNZ", {"auth": True, "subscriptions": True, "limit": 1, **state, **options}, Connz)
+        if clients := _flatten(pages):
+            return max(clients, key=lambda client: client.connection.stop)
+    return None
+
+
+async def connection(context: Context) -> Page:
+    server, cid = context.parameters.server, context.parameters.cid
+    if not (server and cid) or (client := await _find(context, {"cid": cid})) is None:
+        raise NotFoundError(f"Server {server} has no connection {cid}.")
+    title = f"Connection {client.connection.name} #{cid}".replace("  ", " ")
+    return Page(title, _describe(client), [Cell("Connections", link("connections")), server_cell(server)])
+
+
+async def session(context: Context) -> Page:
+    """Show an MQTT client's connection, and the messages that wait for it."""
+    account, name = context.parameters.account, context.parameters.name
+    client = await _find(context, {"mqtt_client": name, "acc": account}) if name else None
+    options = StreamzOptions(account=account, stream=MQTT_MESSAGES_STREAM, search=MQTT_OWNER + name, limit=SORTED_MAX)
+    found = await find_stream(context, options)
+    owned = [each for each in found.detail.consumers if each.description.endswith(MQTT_OWNER + name)] if found else []
+    if client is None and not owned:
+        raise NotFoundError(f"Account {account} has no connection and no stored subscription of MQTT client {name}.")
+    rows = [consumer_row(account, MQTT_MESSAGES_STREAM, each) for each in owned]
+    sections = _describe(client) if client else [Facts("State", {"State": "offline", "Account": account_cell(account)})]
+    stored = Table("Stored subscriptions", CONSUMER_COLUMNS, rows, "The session has no subscription with QoS 1 or 2.")
+    return Page(
+        f"MQTT session {name}", [*sections, stored], [Cell("MQTT sessions", link("sessions")), account_cell(account)]
+    )
+
+
+def traffic_facts(peer: Peer) -> dict[str, Value]:
+    return {
+        "Address": peer.address,
+        "Round trip": peer.rtt,
+        "Received": f"{peer.in_msgs:,} messages, {format_bytes(peer.in_bytes)}",
+        "Sent": f"{peer.out_msgs:,} messages, {format_bytes(peer.out_bytes)}",
+        "Subscriptions": f"{peer.subscriptions:,}",
+    }
+
+
+def subject_list(peer: Peer) -> list[Section]:
+    subjects = sorted(peer.subscriptions_list)
+    title = f"The first {SUBJECTS_MAX} subscriptions" if len(subjects) > SUBJECTS_MAX else "Subscriptions"
+    return [Code(title, "\n".join(subjects[:SUBJECTS_MAX]))] if subjects else []
+
+
+def close_action(server: ServerRef, cid: int, label: str) -> Action:
+    request: dict[str, str | int] = {"action": "close", "server": server.name, "server_id": server.id, "cid": cid}
+    return Action(label, f"Close connection {cid} on {server.name}? Its client may connect again.", request)
+
+
+def _describe(client: _Client) -> list[Section]:
+    each = client.connection
+    facts: dict[str, Value] = {
+        "State": Cell(f"closed: {each.reason}", tone="warning") if each.stop else Cell("connected", tone="ok"),
+        "Server": server_cell(client.server.name),
+        "Account": account_cell(each.account),
+        "User": each.authorized_user,
+        "Client": " ".join(filter(None, (each.type, each.lang, each.version))),
+        "TLS": each.tls_version or "none",
+        **traffic_facts(each),
+        "Pending": format_bytes(each.pending_bytes),
+        "Connected": time_cell(each.start),
+        "Last activity": time_cell(each.last_activity),
+        "Closed": time_cell(each.stop),
+    }
+    tools = [] if each.stop else [Tools("Actions", "", [close_action(client.server, each.cid, "Close the connection")])]
+    return [Facts("State", facts), *tools, *subject_list(each)]

@@ -1,0 +1,110 @@
+"""What all pages are built from, and the parts that several of them share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Annotated, Final, TypeVar
+
+from msgspec import Meta, Struct
+
+from services.monitor.console.pages.layout import PAGE_ROWS, Cell, LinkedProblem, Paging, Problems, Section, link
+from services.monitor.problems.kinds import Problem
+from services.monitor.problems.watcher import Result
+from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.monitor.system.history import History
+from services.monitor.system.reports import fetch_each
+
+T = TypeVar("T")
+
+OFFSET_MAX: Final = 1_000_000
+PROBLEMS_MAX: Final = 20
+
+
+class Parameters(Struct, frozen=True, kw_only=True):
+    """The query of a page's URL. `width` is that of the browser's content, in pixels."""
+
+    page: str = "overview"
+    server: str = ""
+    account: str = ""
+    stream: str = ""
+    name: str = ""
+    cid: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
+    search: str = ""
+    sort: str = ""
+    offset: Annotated[int, Meta(ge=0, le=OFFSET_MAX)] = 0
+    width: Annotated[int, Meta(ge=0)] = 1200
+
+
+class NotFoundError(Exception):
+    """The page's object does not exist. The text is for the operator."""
+
+
+class Context:
+    """One request for a page. `silent` collects the servers whose data is missing from it."""
+
+    def __init__(self, parameters: Parameters, result: Result, servers: ServerQueryClient, history: History) -> None:
+        self.parameters = parameters
+        self.result = result
+        self.seen = result.seen
+        self.servers = servers
+        self.history = history
+        self.silent: set[str] = set()
+
+    async def ask(
+        self,
+        request_name: str,
+        options: Mapping[str, object],
+        kind: type[T],
+        targets: Sequence[ServerRef] | None = None,
+    ) -> dict[ServerRef, T]:
+        """Query the `targets`, or else the running servers, or the one that the parameters name."""
+        if targets is None:
+            targets = [each.ref for name, each in self.seen.servers.items() if self.parameters.server in ("", name)]
+        responses = await fetch_each(self.servers, targets, request_name, options, kind)
+        self.silent |= {target.name for target in targets if target not in responses}
+        return responses
+
+    def problems(self, is_relevant: Callable[[Problem], bool]) -> list[Section]:
+        """Return a section with the problems of one object, if it has any."""
+        found = list(filter(is_relevant, self.result.problems))
+        note = f"There are {len(found) - PROBLEMS_MAX} more." if len(found) > PROBLEMS_MAX else ""
+        return [Problems("Problems", link_problems(found[:PROBLEMS_MAX]), note)] if found else []
+
+    def paging(self, total: int, search_label: str, *, sort: str, reachable: int = OFFSET_MAX) -> Paging:
+        return Paging(self.parameters.offset, total, min(total, reachable), PAGE_ROWS, sort, search_label)
+
+    def page_of(self, rows: Sequence[T]) -> Sequence[T]:
+        """Return the requested page of a sorted list."""
+        return rows[self.parameters.offset : self.parameters.offset + PAGE_ROWS]
+
+    def matches(self, *texts: str) -> bool:
+        """Return whether the search, if there is one, finds any of the texts."""
+        return self.parameters.search.casefold() in " ".join(texts).casefold()
+
+
+def link_problems(problems: Sequence[Problem]) -> list[LinkedProblem]:
+    return [LinkedProblem(problem, _link_problem(problem)) for problem in problems]
+
+
+def _link_problem(problem: Problem) -> str:
+    if problem.consumer:
+        return link("consumer", account=problem.account, stream=problem.stream, name=problem.consumer)
+    if problem.stream:
+        return link("stream", account=problem.account, stream=problem.stream)
+    if problem.leafnode:
+        return link("leafnode", account=problem.account, name=problem.leafnode)
+    if problem.server:
+        return link("server", server=problem.server)
+    return link("streams" if problem.kind == "StreamUnderReplicated" else "servers")
+
+
+def server_cell(name: str) -> Cell:
+    return Cell(name, link("server", server=name))
+
+
+def account_cell(name: str) -> Cell:
+    return Cell(name, link("account", account=name))
+
+
+def time_cell(time: str) -> Cell | str:
+    return time and Cell(time, is_time=True)

@@ -1,0 +1,307 @@
+"""The pages of streams, buckets and consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, get_args
+
+import msgspec
+
+from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from services.monitor.cluster.stall import explain_stall
+from services.monitor.console.pages.context import Context, NotFoundError, account_cell, server_cell, time_cell
+from services.monitor.console.pages.layout import (
+    PAGE_ROWS,
+    Action,
+    Cell,
+    Code,
+    Column,
+    Facts,
+    Field,
+    Page,
+    Section,
+    Table,
+    Tools,
+    Value,
+    link,
+)
+from services.monitor.formatting import format_bytes, format_count
+from services.monitor.system.client import ServerRef
+from services.monitor.system.raw_json import indent_json
+from services.shared.system.reports import JetStreamReport
+from services.shared.system.stream_lists import (
+    BUCKET_PREFIXES,
+    ConsumerOrder,
+    ConsumerRow,
+    StreamDetail,
+    StreamOrder,
+    StreamRow,
+    Streamz,
+    StreamzOptions,
+    first_streams,
+)
+
+MQTT_OWNER: Final = " of MQTT client "
+"""In the description of a session's consumer, the client ID follows this text."""
+
+_STREAM_COLUMNS: Final = (
+    Column("Name", "name"),
+    Column("Account"),
+    Column("Leader"),
+    Column("Storage"),
+    Column("Replicas", is_number=True),
+    Column("Messages", "messages", True),
+    Column("Size", "bytes", True),
+    Column("Consumers", "consumers", True),
+)
+CONSUMER_COLUMNS: Final = (
+    Column("Consumer", "name"),
+    Column("Undelivered", "num_pending", True),
+    Column("Unacknowledged", "num_ack_pending", True),
+    Column("Redelivered", "num_redelivered", True),
+    Column("Held back because"),
+    Column("Description"),
+)
+
+
+class FoundStream(NamedTuple):
+    row: StreamRow
+    detail: StreamDetail
+
+
+def _nodes(context: Context) -> list[ServerRef]:
+    return [ServerRef(report.reachable.get(report.name, ""), report.name) for report in context.seen.jetstream]
+
+
+async def _ask(context: Context, options: StreamzOptions) -> list[Streamz]:
+    return list((await context.ask("STREAMZ", msgspec.to_builtins(options), Streamz, _nodes(context))).values())
+
+
+async def find_stream(context: Context, options: StreamzOptions) -> FoundStream | None:
+    """Return the leader's description of a stream, or another node's if it has no leader."""
+    found = [
+        FoundStream(each.rows[0], each.detail) for each in await _ask(context, options) if each.rows and each.detail
+    ]
+    return max(found, key=lambda each: bool(each.row.leader), default=None)
+
+
+def _stream_link(account: str, stream: str) -> str:
+    return link("stream", account=account, stream=stream)
+
+
+async def stream_table(context: Context, *, buckets: bool = False) -> Table:
+    """List the streams of the account in the parameters, or of all."""
+    parameters = context.parameters
+    order: StreamOrder = next((each for each in get_args(StreamOrder) if each == parameters.sort), "name")
+    end = parameters.offset + PAGE_ROWS
+    responses = await _ask(
+        context,
+        StreamzOptions(
+            account=parameters.account, buckets=buckets, search=parameters.search, stream_order=order, limit=end
+        ),
+    )
+    # During an election, two nodes may list a stream.
+    listed = sorted((row for each in responses for row in each.rows), key=lambda row: bool(row.leader))
+    unique = {(row.account, row.name): row for row in listed}.values()
+    rows: list[list[Value]] = [
+        [
+            Cell(row.name.partition("_")[2] if buckets else row.name, _stream_link(row.account, row.name)),
+            account_cell(row.account),
+            _leader(row),
+            row.storage + (", objects" if row.name.startswith("OBJ_") else ", keys") * buckets,
+            str(row.replicas),
+            *((format_count(row.messages), format_bytes(row.bytes), f"{row.consumers:,}") if row.leader else ()),
+        ]
+        for row in context.page_of(first_streams(unique, order, end))
+    ]
+    title, total = "Buckets" if buckets else "Streams", sum(each.total for each in responses)
+    empty = f"No {title.lower()} were found." if context.seen.jetstream else "JetStream is not running on this node."
+    return Table(title, _STREAM_COLUMNS, rows, empty, context.paging(total, "name, account or subject", sort=order))
+
+
+async def streams(context: Context) -> Page:
+    problems = context.problems(lambda problem: problem.kind in ("StreamQuorumLost", "StreamUnderReplicated"))
+    return Page("Streams", [*problems, await stream_table(context)])
+
+
+async def buckets(context: Context) -> Page:
+    return Page("Buckets", [await stream_table(context, buckets=True)])
+
+
+async def stream(context: Context) -> Page:
+    """Show a stream or a bucket, with a page of its consumers."""
+    parameters = context.parameters
+    account, name = parameters.account, parameters.stream
+    order: ConsumerOrder = next((each for each in get_args(ConsumerOrder) if each == parameters.sort), "name")
+    options = StreamzOptions(
+        account=account,
+        stream=name,
+        search=parameters.search,
+        consumer_order=order,
+        offset=parameters.offset,
+        limit=PAGE_ROWS,
+    )
+    if not name or (found := await find_stream(context, options)) is None:
+        raise NotFoundError(f"Account {account} has no stream {name}.")
+    (row, detail), is_bucket = found, name.startswith(BUCKET_PREFIXES)
+    facts: dict[str, Value] = {"Account": account_cell(account), "Leader": _leader(row), "Storage": row.storage}
+    if row.leader:
+        facts |= {"Messages": f"{row.messages:,}", "Size": format_bytes(row.bytes)}
+        facts |= {"Sequences": f"{detail.first_seq:,} to {detail.last_seq:,}" if row.messages else ""}
+    facts |= {"Last message": time_cell(detail.last_time), "Created": time_cell(detail.created)}
+    facts |= {"Subjects": " ".join(detail.subjects)}
+    consumers = [consumer_row(account, name, each) for each in detail.consumers]
+    paging = context.paging(detail.consumers_found, "name or description", sort=order)
+    sections = [
+        *context.problems(lambda problem: (problem.account, problem.stream) == (account, name)),
+        Facts("State", facts),
+        *_origin_tables(account, detail),
+        _tools(row, detail),
+        Table("Consumers", CONSUMER_COLUMNS, consumers, "No consumers were found.", paging),
+        *(replica_table("Replicas", group) for group in await _quorums(context, row)),
+        _configuration(detail.config),
+    ]
+    title = f"Bucket {name.partition('_')[2]}" if is_bucket else f"Stream {name}"
+    trail = Cell("Buckets", link("buckets")) if is_bucket else Cell("Streams", link("streams"))
+    return Page(title, sections, [trail, account_cell(account)])
+
+
+async def consumer(context: Context) -> Page:
+    """Show a consumer, and why it does not deliver."""
+    account, stream, name = context.parameters.account, context.parameters.stream, context.parameters.name
+    found = await find_stream(context, StreamzOptions(account=account, stream=stream, consumer=name, limit=1))
+    if found is not None and not found.row.leader:
+        raise NotFoundError(f"Stream {stream} has no leader, so the state of its consumers is unknown.")
+    if not name or found is None or not found.detail.consumers:
+        raise NotFoundError(f"Stream {stream} of account {account} has no consumer {name}.")
+    row = found.detail.consumers[0]
+    facts: dict[str, Value] = {
+        "Undelivered": f"{row.status.num_pending:,}",
+        "Unacknowledged": f"{row.status.num_ack_pending:,}",
+        "Redelivered": f"{row.status.num_redelivered:,}",
+        "Waiting pull requests": f"{row.status.num_waiting:,}",
+        "Delivered up to sequence": f"{row.delivered_seq:,} of {found.detail.last_seq:,}",
+        "Ack floor": f"{row.ack_floor_seq:,}",
+        "Paused": "yes" if row.is_paused else "no",
+        "Leader": _leader(found.row),
+        "Created": time_cell(row.created),
+    }
+    request: dict[str, str | int] = {"action": "pause", "stream": stream, "consumer": name}
+    actions = [
+        Action("Pause", f"Stop the deliveries of {name}?", request, [Field("minutes", "Minutes", "60")]),
+        Action("Resume", f"Resume the deliveries of {name}?", {**request, "minutes": 0}),
+    ]
+    sections = [
+        *context.problems(
+            lambda problem: (problem.account, problem.stream, problem.consumer) == (account, stream, name)
+        ),
+        Facts("Progress", {"In short": explain_stall(row.status)}),
+        Facts("State", facts),
+        Tools("Actions", account, actions),
+        _configuration(row.config),
+    ]
+    trail = [Cell("Streams", link("streams")), account_cell(account), Cell(stream, _stream_link(account, stream))]
+    return Page(f"Consumer {name}", sections, trail)
+
+
+def consumer_row(account: str, stream: str, row: ConsumerRow) -> list[Value]:
+    status, (_, owner, client_id) = row.status, row.description.partition(MQTT_OWNER)
+    is_session = bool(owner) and stream.startswith("$MQTT_")
+    return [
+        Cell(status.name, link("consumer", account=account, stream=stream, name=status.name)),
+        *map(format_count, (status.num_pending, status.num_ack_pending, status.num_redelivered)),
+        status.held_back,
+        Cell(row.description, link("session", account=account, name=client_id) if is_session else ""),
+    ]
+
+
+def replica_table(title: str, group: GroupQuorum) -> Table:
+    rows: list[list[Value]] = [
+        [
+            server_cell(each.server),
+            "leader" if each.server == group.leader else "follower",
+            Cell(each.problem, tone="warning") if each.problem else Cell("current", tone="ok"),
+            f"{each.lag:,}",
+        ]
+        for each in group.replicas
+    ]
+    return Table(
+        title, [Column("Server"), Column("Role"), Column("State"), Column("Entries behind", is_number=True)], rows, ""
+    )
+
+
+async def _quorums(context: Context, row: StreamRow) -> Sequence[GroupQuorum]:
+    only = {"only": [{"account": row.account, "stream": row.name}]}
+    reports = await context.ask("GROUPZ", only, JetStreamReport, _nodes(context))
+    return [
+        each
+        for each in compute_quorums(list(reports.values()))
+        if (each.account, each.stream) == (row.account, row.name)
+    ]
+
+
+def _leader(row: StreamRow) -> Cell:
+    return server_cell(row.leader) if row.leader else Cell("none", tone="critical")
+
+
+def _configuration(config: object) -> Code:
+    return Code("Configuration", indent_json(msgspec.json.encode(config)).decode())
+
+
+def _origin_tables(account: str, detail: StreamDetail) -> list[Section]:
+    sources: list[list[Value]] = [
+        [
+            Cell(each.name, "" if each.external.api else _stream_link(account, each.name)),
+            each.external.api,
+            Cell(each.problem, tone="warning") if each.problem else Cell("connected", tone="ok"),
+            f"{each.lag:,}",
+        ]
+        for each in sorted(detail.sources, key=lambda each: not each.problem)[:PAGE_ROWS]
+    ]
+    letters: list[list[Value]] = [
+        [
+            Cell(each.stream, _stream_link(account, each.stream)),
+            Cell(each.error, tone="warning") if each.error else Cell("being stored", tone="ok"),
+            f"{each.pending:,}",
+        ]
+        for each in detail.dead_letters
+    ]
+    tables = [
+        Table(
+            "Origins", [Column("Stream"), Column("API"), Column("State"), Column("Lag", is_number=True)], sources, ""
+        ),
+        Table(
+            "Waiting dead letters",
+            [Column("For stream"), Column("State"), Column("Letters", is_number=True)],
+            letters,
+            "",
+        ),
+    ]
+    return [table for table in tables if table.rows]
+
+
+def publish_action(subject: str) -> Action:
+    fields = [
+        Field("subject", "Subject", subject),
+        Field("headers", "Headers, one NAME: VALUE per line", is_long=True),
+        Field("payload", "Payload", is_long=True),
+    ]
+    return Action("Publish", "Publish a message?", {"action": "publish"}, fields)
+
+
+def _tools(row: StreamRow, detail: StreamDetail) -> Tools:
+    name, has_keys = row.name, row.name.startswith("KV_")
+    if has_keys:
+        fields = [Field("key", "Key"), Field("payload", "Value", is_long=True)]
+        actions = [Action("Add a key", "Add a key?", {"action": "put_key", "stream": name, "revision": 0}, fields)]
+    else:
+        actions = [publish_action(next(iter(detail.subjects), "").removesuffix(">").removesuffix("*"))]
+    question = f"Delete the messages of {name} for good? Without a subject, all of them are deleted."
+    actions.append(
+        Action("Purge", question, {"action": "purge", "stream": name}, [Field("subject", "Only on this subject")])
+    )
+    if row.replicas > 1:
+        actions.append(
+            Action("Move the leader", f"Let another node lead {name}?", {"action": "move_leader", "stream": name})
+        )
+    return Tools("Keys" if has_keys else "Messages", row.account, actions, name, "keys" if has_keys else "messages")

@@ -1,0 +1,1 @@
+"""The list of what is wrong now, for `/problems`, the console and `natsfleet status`."""

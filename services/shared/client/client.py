@@ -1,0 +1,298 @@
+"""A NATS client for the operator tools: requests and inboxes, on raw bytes and with a deadline on every wait.
+
+Subjects are text in which bytes that are not UTF-8 are surrogate escapes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import itertools
+import secrets
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final, NamedTuple
+
+from services.shared.client.addresses import Address, parse_urls
+from services.shared.client.credentials import Login, load_login, load_tls, wants_tls
+from services.shared.client.errors import CommandError
+from services.shared.client.handshake import (
+    Handshake,
+    HandshakeError,
+    Link,
+    ServerInfo,
+    TlsPolicy,
+    describe_refusal,
+)
+from services.shared.client.settings import ConnectionSettings
+from services.shared.wire.message_line import parse_message_line, split_line
+from services.shared.wire.untrusted_json import decode_json
+
+CONNECT_S: Final = 12.0
+"""The time to reach any one of the servers, unless the timeout for responses is longer."""
+SERVER_S_MIN: Final = 3.0
+_REPLIES_SID: Final = b"0"
+
+
+class RequestError(CommandError):
+    """A request got no response. If it `is_transient`, a later attempt may succeed."""
+
+    def __init__(self, text: str, *, is_transient: bool = True, may_have_arrived: bool = True) -> None:
+        super().__init__(text)
+        self.is_transient = is_transient
+        self.may_have_arrived = may_have_arrived
+
+
+class Message(NamedTuple):
+    """`headers` is the whole header block, as it was sent."""
+
+    subject: str
+    reply: str
+    headers: bytes
+    payload: bytes
+
+    @property
+    def status(self) -> str:
+        """The code and text in the first line of the headers, such as "404 No Messages", or an empty string."""
+        return self.headers.partition(b"\r\n")[0].removeprefix(b"NATS/1.0").strip().decode(errors="replace")
+
+
+class Inbox:
+    """Collects the messages for one subject. `asked` is the subject of the request that they answer, if any."""
+
+    def __init__(self, subject: str, *, timeout_s: float, asked: str = "") -> None:
+        self.subject = subject
+        self.asked = asked
+        self._timeout_s = timeout_s
+        self._queue: asyncio.Queue[Message | RequestError] = asyncio.Queue()
+
+    def put(self, item: Message | RequestError) -> None:
+        self._queue.put_nowait(item)
+
+    async def next(self) -> Message:
+        """Return the next message. Raise RequestError after the timeout, or if the connection was lost."""
+        try:
+            async with asyncio.timeout(self._timeout_s if self._queue.empty() else None):
+                item = await self._queue.get()
+        except TimeoutError:
+            raise RequestError(f"no response within {self._timeout_s:g} s") from None
+        if isinstance(item, RequestError):
+            raise item
+        return item
+
+
+class Access(NamedTuple):
+    """How a client logs in."""
+
+    login: Login
+    tls: TlsPolicy
+
+
+class Client:
+    """A lost connection fails what is waiting on it. The next request connects again, to any server of the cluster.
+
+    With `access`, the client takes no credentials or certificates from the settings, and connects only once.
+    """
+
+    def __init__(self, settings: ConnectionSettings, access: Access | None = None) -> None:
+        self.settings = settings
+        self.servers = parse_urls(settings.url)
+        """The configured servers. As text they have no credentials."""
+        self.info = ServerInfo()
+        self._timeout_s = settings.timeout_s
+        self._is_roaming = access is None
+        self._login, self._tls = access or Access(
+            load_login(settings, self.servers.login),
+            TlsPolicy(
+                load_tls(settings),
+                is_required=wants_tls(settings) or any(each.scheme == "tls" for each in self.servers.addresses),
+                comes_first=settings.tls_first,
+                has_certificate=bool(settings.cert),
+            ),
+        )
+        self._addresses = list(self.servers.addresses)
+        self._prefix = settings.inbox_prefix or "_INBOX"
+        self._replies = f"{self._prefix}.{secrets.token_hex(11)}"
+        self._numbers = itertools.count(1)
+        self._inboxes: dict[str, Inbox] = {}
+        """By reply subject for a request, and otherwise by subscription ID."""
+        self._flushes: deque[Inbox] = deque()
+        """One for each PING that awaits its PONG."""
+        self._link: Link | None = None
+        self._reading: asyncio.Task[None] | None = None
+        self._connecting = asyncio.Lock()
+        self._failed_at_s, self._failure = 0.0, ""
+        self._received = 0
+
+    @property
+    def is_connected(self) -> bool:
+        return self._link is not None
+
+    async def connect(self) -> Link:
+        """Return the connection, opening it if necessary. Raise RequestError with each server's cause."""
+        clock = asyncio.get_running_loop().time
+        asked_s = clock()
+        async with self._connecting:
+            if self._link is None and self.info.server_id and not self._is_roaming:
+                raise RequestError("the connection was lost", is_transient=False, may_have_arrived=False)
+            if self._link is None and self._failed_at_s <= asked_s:  # requests that wait together share one attempt
+                self._failure = await self._try_servers()
+                self._failed_at_s = clock()
+            if self._link is None:
+                raise RequestError(f"cannot connect to {self._failure}", may_have_arrived=False)
+            return self._link
+
+    async def _try_servers(self) -> str:
+        clock, causes = asyncio.get_running_loop().time, list[str]()
+        deadline_s = clock() + max(CONNECT_S, self._timeout_s)
+        for remaining in range(len(self._addresses), 0, -1):
+            if (left_s := deadline_s - clock()) <= 0:
+                break
+            address = self._addresses[0]
+            try:
+                handshake = Handshake(address, self._login, self._tls)
+                link = await handshake.run(timeout_s=min(left_s, max(left_s / remaining, SERVER_S_MIN)))
+            except HandshakeError as error:
+                causes.append(f"{address}: {error}")
+                self._addresses.append(self._addresses.pop(0))
+                continue
+            self._link, self._tls, self.info = link, link.tls, link.info
+            self._discover(link.info)
+            link.writer.write(f"SUB {self._replies}.* ".encode() + _REPLIES_SID + b"\r\n")
+            self._reading = asyncio.create_task(self._read(link))
+            return ""
+        return "; or to ".join(causes)
+
+    def close(self, error: RequestError | None = None) -> None:
+        """Drop the connection, and fail everything that waits on it."""
+        if self._link is not None and self._reading is not None:
+            self._link.writer.transport.abort()
+            self._reading.cancel()
+            self._link = None
+        for inbox in (*self._inboxes.values(), *self._flushes):
+            inbox.put(error or RequestError("the connection was closed"))
+        self._flushes.clear()
+
+    async def request(
+        self, subject: str, payload: bytes = b"", *, headers: bytes = b"", timeout_s: float = 0
+    ) -> Message:
+        """Send a request and return its response, or raise RequestError. `timeout_s` can only lengthen the wait."""
+        await self.connect()
+        reply, received = f"{self._replies}.{next(self._numbers)}", self._received
+        self._inboxes[reply] = inbox = Inbox(reply, timeout_s=max(timeout_s, self._timeout_s), asked=subject)
+        try:
+            self.publish(subject, payload, reply=reply, headers=headers)
+            response = await inbox.next()
+        except RequestError as error:
+            if error.is_transient and self._received == received:
+                self.close(error)  # a server that has vanished never closes the connection
+            raise
+        finally:
+            del self._inboxes[reply]
+        if response.status.startswith("503") and not response.payload:
+            raise RequestError("no responders", may_have_arrived=False)
+        return response
+
+    def publish(self, subject: str, payload: bytes = b"", *, reply: str = "", headers: bytes = b"") -> None:
+        """Queue a message on the open connection, or raise RequestError."""
+        if self._link is None:
+            raise RequestError("the connection was lost", may_have_arrived=False)
+        if not subject or any(character in subject for character in " \t\r\n"):
+            raise RequestError(f"{subject!r} is not a valid subject", is_transient=False)
+        if (size := len(headers) + len(payload)) > self.info.max_payload:
+            raise RequestError(f"{size} bytes exceed the max_payload of {self.info.max_payload}", is_transient=False)
+        line = f"HPUB {subject} {reply} {len(headers)} {size}" if headers else f"PUB {subject} {reply} {size}"
+        self._link.writer.write(b"".join((line.encode(errors="surrogateescape"), b"\r\n", headers, payload, b"\r\n")))
+
+    async def flush(self, *, published: str = "") -> None:
+        """Return once the server has taken all that was sent. Raise RequestError if it refuses the `published` subject."""
+        link = await self.connect()
+        self._flushes.append(inbox := Inbox(published, timeout_s=self._timeout_s))
+        link.writer.write(b"PING\r\n")
+        await inbox.next()
+
+    @contextmanager
+    def inbox(self, *, timeout_s: float) -> Iterator[Inbox]:
+        """Subscribe to a new subject on the open connection. A reconnect does not renew the subscription."""
+        if (link := self._link) is None:
+            raise RequestError("the connection was lost")
+        sid, subject = str(next(self._numbers)), f"{self._prefix}.{secrets.token_hex(11)}"
+        self._inboxes[sid] = inbox = Inbox(subject, timeout_s=max(timeout_s, self._timeout_s))
+        link.writer.write(f"SUB {subject} {sid}\r\n".encode())
+        try:
+            yield inbox
+        finally:
+            del self._inboxes[sid]
+            if link is self._link:
+                link.writer.write(f"UNSUB {sid}\r\n".encode())
+
+    async def _read(self, link: Link) -> None:
+        cause = "the server closed the connection"
+        try:
+            while line := await link.reader.readline():
+                self._received += 1
+                operation, *arguments = split_line(line)
+                if operation in (b"MSG", b"HMSG"):
+                    await self._read_message(link, operation, arguments)
+                elif operation == b"PING":
+                    link.writer.write(b"PONG\r\n")
+                elif operation == b"PONG" and self._flushes:
+                    self._flushes.popleft().put(Message("", "", b"", b""))
+                elif operation == b"INFO":
+                    self._discover(decode_json(line.removeprefix(b"INFO"), ServerInfo))
+                elif operation == b"-ERR":
+                    cause = describe_refusal(line)
+                    self._on_error(cause)
+        except (OSError, EOFError, ValueError) as error:
+            cause = f"the connection was lost ({error})"
+        self.close(RequestError(cause))
+
+    async def _read_message(self, link: Link, operation: bytes, arguments: list[bytes]) -> None:
+        line = parse_message_line(operation, arguments)
+        body = await link.reader.readexactly(line.total_bytes + 2)
+        subject, reply = (text.decode(errors="surrogateescape") for text in (line.subject, line.reply))
+        key = subject if arguments[1] == _REPLIES_SID else arguments[1].decode()
+        if (inbox := self._inboxes.get(key)) is not None:
+            inbox.put(Message(subject, reply, body[: line.header_bytes], body[line.header_bytes : -2]))
+
+    def _on_error(self, text: str) -> None:
+        """Fail what a permission forbids, instead of letting it time out."""
+        if text.startswith("Permissions Violation for Subscription"):
+            hint = "allow that subject, or choose an inbox prefix that the user may subscribe to"
+            self.close(RequestError(f"{text}; {hint}", is_transient=False))
+        elif text.startswith("Permissions Violation"):
+            for inbox in (*self._inboxes.values(), *self._flushes):
+                if f'"{inbox.asked or inbox.subject}"' in text or f'"{inbox.subject}"' in text:
+                    inbox.put(RequestError(text, is_transient=False))
+
+    def _discover(self, info: ServerInfo) -> None:
+        """Remember the other servers of the cluster. Those given by address present a certificate for the first's name."""
+        first = self.servers.addresses[0]
+        for url in (info.connect_urls or ()) if self._is_roaming else ():
+            with suppress(CommandError):
+                found = parse_urls(url).addresses[0]
+                address = Address(first.scheme, found.host, found.port, found.host)
+                if _is_ip(found.host) and not _is_ip(first.host):
+                    address = address._replace(tls_name=first.host)
+                if address not in self._addresses:
+                    self._addresses.append(address)
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+@asynccontextmanager
+async def connect(settings: ConnectionSettings) -> AsyncIterator[Client]:
+    """Connect for the duration of the block. Raise CommandError with the cause on failure."""
+    client = Client(settings)
+    try:
+        await client.connect()
+        yield client
+    finally:
+        client.close()

@@ -1,0 +1,189 @@
+"""Publishes a dead letter to its origin stream."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from services.shared.client.client import RequestError
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
+from services.shared.client.redrive.letters import Header, Letter, get_message
+from services.shared.client.redrive.subjects import list_publish_subjects
+from services.shared.subjects.tokens import matches
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+_HEADERS_BYTES_MAX: Final = 65_535
+_BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
+
+
+class RejectedError(Exception):
+    """One letter cannot be sent back. It stays in the dead letter stream."""
+
+
+class _Error(msgspec.Struct, frozen=True):
+    description: str = ""
+    err_code: int = 0
+
+
+class _PubAck(msgspec.Struct, frozen=True):
+    stream: str
+    seq: int
+    error: _Error | None = None
+
+
+class Publish(msgspec.Struct, frozen=True, kw_only=True):
+    """A message for `stream`, which must store it under `stored_subject` if that is known.
+
+    Unless it `is_deduplicated`, sending it twice stores it twice.
+    """
+
+    stream: str
+    subject: str
+    stored_subject: str | None
+    headers: bytes
+    payload: bytes
+    is_deduplicated: bool
+
+
+class Sender:
+    """Sends the letters of the dead letter stream `source`, under `to_subject` if that is given."""
+
+    def __init__(self, api: JetStream, *, source: str, to_subject: str | None, report: Callable[[str], None]) -> None:
+        self._report = report
+        self._api = api
+        self._source = source
+        self._to_subject = to_subject
+        self._origins: dict[str, StreamInfo | None] = {}
+        self._unreadable: set[str] = set()
+
+    async def prepare(self, letter: Letter) -> Publish | None:
+        """Build the message, or return None if an interrupted run has stored it.
+
+        Raise RejectedError unless the origin would keep it, for the consumer that failed and without replacing a value.
+        """
+        if not letter.has_content:
+            raise RejectedError("its content was removed before it was stored")
+        message, origin = letter.message, await self._origin(letter.origin)
+        subject, stored_subject = self._choose_subject(letter, origin), self._to_subject or message.subject
+        is_known = self._to_subject is None or not origin.config.get("subject_transform")
+        await self._check_consumers(letter, origin, stored_subject if is_known else None)
+        identity = Header(f"Nats-Msg-Id: redrive {self._source} {message.seq} {message.time.isoformat()}")
+        required = []
+        if origin.name.startswith(_BUCKET_PREFIXES) or origin.config["max_msgs_per_subject"] == 1:
+            last = await get_message(self._api, origin.name, last_by_subj=stored_subject)
+            if last is not None and identity in last.headers:
+                return None
+            if last is None and origin.name.startswith(_BUCKET_PREFIXES) and self._to_subject is None:
+                raise RejectedError("its key has been removed since")
+            if last is not None and last.seq > letter.origin_seq:
+                raise RejectedError(f"it would replace the newer value at sequence {last.seq}")
+            required = [Header(f"Nats-Expected-Last-Subject-Sequence: {last.seq if last else 0}")]
+        bytes_max = min(size for size in (self._api.client.info.max_payload, origin.config["max_msg_size"]) if size > 0)
+        room = min(bytes_max - len(message.data), _HEADERS_BYTES_MAX)
+        guards = [identity, Header(f"Nats-Expected-Stream: {origin.name}")]
+        for added in (letter.renamed + guards, guards, []):
+            if len(headers := _encode(letter.headers + added + required)) <= room:
+                return Publish(
+                    stream=origin.name,
+                    subject=subject,
+                    stored_subject=stored_subject if is_known else None,
+                    headers=headers,
+                    payload=message.data,
+                    is_deduplicated=bool(added),
+                )
+        raise RejectedError(f"it exceeds the size limit of {bytes_max} bytes")
+
+    async def _origin(self, name: str) -> StreamInfo:
+        if name not in self._origins and name and is_valid_name(name):
+            self._origins[name] = await self._api.find_stream(name)
+        if (origin := self._origins.get(name)) is None:
+            raise RejectedError("its origin stream does not exist")
+        if origin.config.get("no_ack"):
+            raise RejectedError(f"{origin.name} does not acknowledge publishes")
+        return origin
+
+    def _choose_subject(self, letter: Letter, origin: StreamInfo) -> str:
+        wanted = self._to_subject or letter.message.subject
+        if self._to_subject is None and "\ufffd" in wanted:
+            raise RejectedError("its subject may not be UTF-8, and then cannot be read exactly; see --to-subject")
+        candidates, problem = [wanted], f"{origin.name} does not listen on {wanted!r}"
+        if self._to_subject is None and (transform := origin.config.get("subject_transform")):
+            candidates = list_publish_subjects(
+                wanted, source=transform.get("src") or ">", destination=transform["dest"]
+            )
+            problem = f"no subject is known that the transform of {origin.name} turns into {wanted!r}"
+        for subject in candidates:
+            if any(matches(pattern, subject) for pattern in origin.config.get("subjects") or ()):
+                return subject
+        raise RejectedError(f"{problem}; see --to-subject")
+
+    async def _check_consumers(self, letter: Letter, origin: StreamInfo, subject: str | None) -> None:
+        if origin.config["retention"] == "interest" and not any(
+            _is_certain_to_receive(consumer, subject) for consumer in await self._api.consumers(origin.name)
+        ):
+            raise RejectedError(f"{origin.name} has interest retention and no consumer that is certain to receive it")
+        if self._to_subject is None and is_valid_name(letter.consumer):
+            try:
+                consumer = await self._api.read(ConsumerInfo, f"CONSUMER.INFO.{origin.name}.{letter.consumer}")
+            except ApiError:
+                return  # another consumer may have replaced it, or this user may not see it
+            if not _is_certain_to_receive(consumer, subject):
+                raise RejectedError(f"the filter of {letter.consumer} no longer matches it; see --to-subject")
+
+    async def send(self, publish: Publish) -> None:
+        """Return once the origin has stored the message. Raise RejectedError, or CommandError if it does not respond."""
+        seq = await retry(lambda: self._send_once(publish))
+        try:
+            stored = await get_message(self._api, publish.stream, seq=seq)
+        except ApiError as error:
+            if publish.stream not in self._unreadable:
+                self._unreadable.add(publish.stream)
+                self._report(
+                    f"warning: only the acks of {publish.stream} confirm what it stores, because of this: {error}"
+                )
+            return
+        if stored is None:
+            return  # a consumer or a limit has removed it already
+        if stored.data != publish.payload or publish.stored_subject not in (None, stored.subject):
+            raise RejectedError(f"{publish.stream} has a different message at sequence {seq}, under {stored.subject!r}")
+
+    async def _send_once(self, publish: Publish) -> int:
+        text = f"{publish.stream} did not acknowledge a message on {publish.subject!r}"
+        try:
+            reply = await self._api.client.request(publish.subject, publish.payload, headers=publish.headers)
+            ack = decode_json(reply.payload, _PubAck)
+        except RequestError as error:
+            if not error.is_transient:
+                raise RejectedError(str(error)) from None
+            may_retry = publish.is_deduplicated or not error.may_have_arrived
+            text = f"{text}: {error}"
+            raise (ApiError(text, ErrorCode.UNAVAILABLE) if may_retry else CommandError(text)) from None
+        except InvalidJsonError as error:  # another subscriber of that subject has answered first
+            text = f"{text}: {error}"
+            raise (ApiError(text, ErrorCode.UNAVAILABLE) if publish.is_deduplicated else CommandError(text)) from None
+        if ack.error is not None:
+            text = f"{publish.stream} rejected it: {ack.error.description}"
+            raise (
+                ApiError(text, ack.error.err_code)
+                if ack.error.err_code == ErrorCode.UNAVAILABLE
+                else RejectedError(text)
+            )
+        if ack.stream != publish.stream:
+            raise RejectedError(f"it was stored in {ack.stream} instead")
+        return ack.seq
+
+
+def _is_certain_to_receive(consumer: ConsumerInfo, subject: str | None) -> bool:
+    """If the stored subject is unknown, only an unfiltered consumer is certain to match."""
+    filters = consumer.config.get("filter_subjects") or [consumer.config.get("filter_subject") or ">"]
+    return ">" in filters or (subject is not None and any(matches(item, subject) for item in filters))
+
+
+def _encode(headers: list[Header]) -> bytes:
+    lines = "".join(f"{header.line}\r\n" for header in headers)
+    return f"NATS/1.0\r\n{lines}\r\n".encode(errors="surrogateescape") if headers else b""

@@ -1,1 +1,0 @@
-"""`natsfleet redrive`: sends dead letters back to their origin streams."""

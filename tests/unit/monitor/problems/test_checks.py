@@ -1,0 +1,107 @@
+"""The checks that real servers cannot trigger quickly, the history behind them, and their ties to the alerts."""
+
+import json
+import re
+
+import yaml
+from msgspec.structs import replace
+
+from services.monitor.console.pages.charts import MESSAGES, sum_steps
+from services.monitor.problems.checks import find_problems
+from services.monitor.problems.kinds import KINDS
+from services.monitor.problems.observation import Observation, Server
+from services.monitor.system.client import ServerRef
+from services.monitor.system.history import HISTORY_S, SERVERS_MAX, History
+from services.monitor.system.views import Leafnode, Link, Statistics
+from services.shared.system import reports
+from tests.kit.servers import REPOSITORY
+
+NOW_S = 1_800_000_000
+ROUTER = reports.RouterReport(
+    version="1.0.0",
+    has_jetstream=True,
+    processes=[reports.Process("supervisor", 0, 0, 0, NOW_S - 9000)],
+    expiries=[],
+    unreachable_routes=[],
+    leaf_remotes=0,
+    leaf_remotes_connected=0,
+)
+REPORT = reports.JetStreamReport(name="n1", reachable={"n1": "1"}, groups=[], disk=reports.Disk(100 << 30, 20 << 30))
+
+
+def titles(first=ROUTER, second=ROUTER, report=REPORT, **more):
+    statistics = Statistics(routes=[Link("n2")])
+    servers = {
+        name: Server(ServerRef(name, name), statistics, router) for name, router in (("n1", first), ("n2", second))
+    }
+    seen = Observation(now_s=NOW_S, local_name="n1", servers=servers, jetstream=[report], **more)
+    return [problem.title for problem in find_problems(seen)]
+
+
+def heartbeat(name, messages=0, storage=0):
+    statsz = {"received": {"msgs": messages}, "jetstream": {"stats": {"storage": storage}}}
+    return json.dumps({"server": {"name": name}, "statsz": statsz}).encode()
+
+
+def test_upgrade_is_mixed_and_then_unfinalized():
+    unfinalized = replace(REPORT, can_finalize=True)
+    assert titles() == []
+    assert titles(second=replace(ROUTER, version="1.1.0"), report=unfinalized) == ["The nodes run different versions"]
+    assert titles(report=unfinalized) == ["The upgrade is not finalized"]
+
+
+def test_disk_forecast_follows_the_growth_of_the_streams():
+    history = History()
+    for second in range(0, 1000, 10):
+        history.record(heartbeat("n1", storage=second * (2 << 20)), NOW_S - 1000 + second, local_name="n1")
+    assert titles(growth=history.growth(over_at_least_s=900)) == ["The disk of n1 will be full in 2 hours"]
+    assert history.growth(over_at_least_s=1000) == {} and titles(growth={"n1": 1 << 20}) == []
+
+
+def test_leafnode_that_has_moved_to_another_node_is_not_missing():
+    gone = [
+        reports.DepartedLeafnode(name, "A", ip, "Closed", NOW_S)
+        for name, ip in (("shop", "10.0.0.1"), ("", "10.0.0.2"))
+    ]
+    hub = replace(ROUTER, departed_leafnodes=gone)
+    assert titles(hub, hub) == ["Edge site 10.0.0.2 is disconnected", "Edge site shop is disconnected"]
+    back = [Leafnode(name="shop", account="A", ip="10.0.0.9"), Leafnode(name="NEWID", account="A", ip="10.0.0.2")]
+    assert titles(hub, leafnodes=back) == []
+
+
+def test_worst_problem_comes_first():
+    name = reports.StreamName("A", "S")
+    incidents = [reports.Incident(kind, name, "text", NOW_S - 5) for kind in ("repaired", "repaired", "lost")]
+    restarted = replace(ROUTER, processes=[*ROUTER.processes, reports.Process("router", 0, 0, 0, NOW_S - 60)])
+    assert titles(
+        restarted, report=replace(REPORT, findings=reports.Findings(incidents=incidents, damaged=[name]))
+    ) == [
+        "Stream A > S has lost messages",
+        "Stream A > S is damaged on n1",
+        "Stream A > S had damaged messages",
+        "The router of n1 has restarted",
+    ]
+
+
+def test_history_is_bounded_and_covers_an_hour_whatever_the_rate_of_heartbeats():
+    history = History()
+    for number in range(2 * SERVERS_MAX):
+        history.record(heartbeat(f"forged {number}"), NOW_S, local_name="n1")
+    for malformed in (b"", b"{}", heartbeat("n1", 10**400), heartbeat("n1", "many")):
+        history.record(malformed, NOW_S - 1, local_name="n1")
+    for second in range(2 * HISTORY_S):
+        history.record(heartbeat("n1", 7 * (second % 5000)), NOW_S + second, local_name="n1")
+    samples = history.samples("n1")
+    assert len(history.last_heard_s()) == SERVERS_MAX + 1 and 360 < len(samples) < 410
+    rates = sum_steps([samples, samples], MESSAGES.lines[0], NOW_S + 2 * HISTORY_S)
+    assert len(rates) >= 179 and max(rates.values()) == rates[0] == 14 and min(rates.values()) >= 0
+
+
+def test_each_kind_has_an_alert_and_each_alert_a_runbook_entry():
+    [group] = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())["groups"]
+    alerts = {rule["alert"].removeprefix("Natsfleet"): rule for rule in group["rules"]}
+    assert {name: alerts[name]["labels"]["severity"] for name in KINDS} == {
+        name: KINDS[name].severity for name in KINDS
+    }
+    assert set(re.findall(r"^### (\w+)$", (REPOSITORY / "docs/runbook.md").read_text(), re.MULTILINE)) == set(alerts)
+    assert all(rule["annotations"]["runbook"] == f"docs/runbook.md#{name.lower()}" for name, rule in alerts.items())
