@@ -55,6 +55,27 @@ async def test_secure_delete_erases_payload_on_all_replicas(fleet):
         await js.wait_for_messages("ORDERS", 19)
 
 
+async def test_secure_delete_erases_the_copy_that_a_crash_left_in_a_block(fleet):
+    cluster = OperatedCluster(fleet, 1).start()
+    await cluster.seed()
+    async with cluster.client() as js:
+        # An erasure ends with a checkpoint, which refers to the block that is still being written.
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=7)
+        await eventually(lambda: not files_with(fleet.folder, b"order 7"), within_s=RECOVERY_S)
+        await js.publish("ORDERS.new", b"card number")
+        await js.publish("ORDERS.new", b"x" * (300 << 10))
+    await eventually(lambda: files_with(cluster.store("n1") / "jetstream/streams", b"card number"))
+    fleet.kill("n1")
+    await cluster.start().wait_healthy()
+    async with cluster.client() as js:
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=21)
+    await eventually(lambda: not files_with(fleet.folder, b"card number"), within_s=RECOVERY_S)
+    cluster.stop("n1")
+    await trio.run_process([find_natsfleet(), "store", "verify", cluster.store("n1")])
+    async with cluster.start().client() as js:
+        await js.wait_for_messages("ORDERS", 20)
+
+
 async def test_filtered_source_leaves_other_workqueue_messages(fleet):
     cluster = OperatedCluster(fleet, 1).start()
     await cluster.seed(retention="workqueue")

@@ -272,3 +272,24 @@ async def test_secure_delete_changes_the_block_and_keeps_other_messages(fleet):
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=7)
     await eventually(lambda: block.read_bytes() != before, within_s=RECOVERY_S)
     assert await payloads(cluster.start(jetstream=KEY), [6, 7, 8]) == [b"order 6", b"", b"order 8"]
+
+
+async def test_secure_delete_after_a_crash_overwrites_stale_records_and_keeps_other_messages(fleet):
+    cluster = await seeded(fleet, KEY)
+    async with cluster.client() as js:
+        # An erasure ends with a checkpoint, which refers to the block that is still being written.
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=7)
+        await eventually(lambda: list(store_of(cluster).glob("streams/*/state.1")), within_s=RECOVERY_S)
+        await js.publish("ORDERS.new", b"card number")
+        await js.publish("ORDERS.new", b"x" * (300 << 10))
+    (block,) = store_of(cluster).glob("streams/*/*.blk")
+    await eventually(lambda: block.stat().st_size > 300 << 10)
+    fleet.kill("n1")
+    before = block.read_bytes()
+    await cluster.start(jetstream=KEY).wait_healthy()
+    async with cluster.client() as js:
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=21)
+    await eventually(lambda: block.read_bytes() != before, within_s=RECOVERY_S)
+    cluster.stop("n1")
+    assert (await verify(cluster))[0] == 0
+    assert await payloads(cluster.start(jetstream=KEY), [20, 21, 22]) == [b"order 20", b"", b"x" * (300 << 10)]

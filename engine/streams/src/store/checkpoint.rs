@@ -80,6 +80,7 @@ impl<B: BlockStorage> Store<B> {
         opened.warnings.extend(store.take_index_findings());
         store.retire_unreferenced(&files);
         store.compare_files(&files);
+        store.find_stale_records(&files);
         Ok((store, opened))
     }
 

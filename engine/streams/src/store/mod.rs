@@ -13,6 +13,7 @@ mod checkpoint_writes;
 mod compact;
 mod compression;
 mod damage;
+mod erasure;
 mod export;
 mod files;
 mod filter;
@@ -123,6 +124,8 @@ pub struct Store<B: BlockStorage> {
     compress: bool,
     /// Blocks that are stored compressed.
     compressed: BTreeSet<u64>,
+    /// The file lengths of the blocks that have [stale records](erasure) after their end.
+    stale_until: BTreeMap<u64, u64>,
     /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
     obsolete: Vec<(FileName, u64)>,
     /// Blocks written since their last fsync. `sync_failed` lists those whose fsync failed.
@@ -169,6 +172,7 @@ impl<B: BlockStorage> Store<B> {
             next_block: 0,
             compress: false,
             compressed: BTreeSet::new(),
+            stale_until: BTreeMap::new(),
             obsolete: Vec::new(),
             dirty: Vec::new(),
             sync_failed: Vec::new(),
@@ -497,43 +501,6 @@ impl<B: BlockStorage> Store<B> {
         if segment.has_file() {
             self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
-    }
-
-    /// Overwrites a message's content, then removes it.
-    pub fn erase(&mut self, seq: u64) -> Option<SubjectId> {
-        let (at, slot) = self.locate_live(seq)?;
-        let segment = &self.segments[at];
-        let ((offset, length), block, end) = (self.index(segment)?.extent(slot), segment.block, segment.end);
-        if self.has_active_block && self.tail.block == block {
-            self.tail.erase(u64::from(offset), length);
-        }
-        self.unwritten_tails
-            .iter_mut()
-            .filter(|tail| tail.block == block)
-            .for_each(|tail| tail.erase(u64::from(offset), length));
-        let content = record::erasable_range(length);
-        let start = u64::from(offset) + content.start as u64;
-        if self.compressed.contains(&block) {
-            let content = start as usize..start as usize + content.len();
-            if let Err(error) = self.erase_compressed((block, end), content) {
-                self.write_error = Some(error);
-            }
-        } else if !self.tail_holds_unwritten(block, start) {
-            match self.blocks.erase(FileName::Block(block), start, content.len()) {
-                Ok(()) => {}
-                Err(StorageError::Missing) => self.mark_broken(block, "missing"),
-                Err(error) => self.write_error = Some(error),
-            }
-            if !self.dirty.contains(&block) {
-                self.dirty.push(block);
-            }
-        }
-        self.pages.invalidate(block);
-        self.remove(seq)
-    }
-
-    fn tail_holds_unwritten(&self, block: u64, offset: u64) -> bool {
-        self.has_active_block && self.tail.block == block && offset >= self.tail.written_to()
     }
 
     /// Removes all messages and returns their count. Sequence numbering continues.

@@ -153,6 +153,7 @@ impl<B: BlockStorage> Store<B> {
             _ => self.blocks.replace(file, &bytes)?,
         }
         self.pages.invalidate(block);
+        self.stale_until.remove(&block);
         self.damage.broken.remove(&block);
         self.sync_failed.retain(|failed| *failed != block);
         if let Some(at) = self.position_of(block).filter(|_| self.damage.system_error.is_some()) {
