@@ -124,7 +124,8 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     created: String,
     pub(crate) config: ConsumerConfig,
-    /// `config` as checkpoints hold it. Encoding it anew would take most of a checkpoint's time.
+    /// `config` as checkpoints hold it. Encoding it anew would take most of a checkpoint's time, so only this module
+    /// changes `config`, and renews this copy.
     stored_config: Box<[u8]>,
     filter: Filter,
     position: Position,
@@ -258,10 +259,13 @@ impl Consumer {
     }
 
     /// Pauses until `until_ns`. A past time resumes the consumer, and `i64::MIN` also clears `pause_until`.
-    pub(crate) fn pause(&mut self, until_ns: i64, now_ns: i64) {
-        self.paused_until_ns = if until_ns > now_ns { until_ns } else { i64::MIN };
+    pub(crate) fn pause(&mut self, until_ns: i64, ctx: &StreamContext<'_>) {
+        self.paused_until_ns = if until_ns > ctx.time_ns { until_ns } else { i64::MIN };
         self.config.pause_until =
             if until_ns == i64::MIN { String::new() } else { crate::encoding::times::format_time(until_ns) };
+        if ctx.format >= Format::V2 {
+            self.config.refresh_api_level();
+        }
         self.stored_config = encode_config(&self.config);
     }
 

@@ -92,10 +92,7 @@ impl Pause {
     ) -> Result<CommandReply, ApiError> {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let until_ns = parse_time(&self.pause_until).unwrap_or(i64::MIN);
-        consumer.pause(until_ns, ctx.time_ns);
-        if ctx.format >= Format::V2 {
-            consumer.config.refresh_api_level();
-        }
+        consumer.pause(until_ns, ctx);
         let (number, paused) = (consumer.number, consumer.is_paused(ctx.time_ns));
         contents.consumers_mut().wake(number);
         let pause_remaining = if paused { until_ns - ctx.time_ns } else { 0 };
