@@ -94,13 +94,13 @@ class Operator:
         )
         await self.page.wait_until(found)
         await self.page.evaluate(
-            f"{{ const it = {found}; if (it.href) document.body.replaceChildren(it); "
+            f"{{ const it = {found}; if (it.href) document.body.classList.add('previous'); "
             "it.dispatchEvent(new MouseEvent('click', { bubbles: true, cancelable: true })); }"
         )
 
         async def is_loaded() -> bool:
             try:
-                return await self.page.evaluate("Boolean(document.querySelector('section'))")
+                return await self.page.evaluate("Boolean(document.querySelector('body:not(.previous) section'))")
             except AssertionError:  # The old page went away during the call.
                 return False
 
