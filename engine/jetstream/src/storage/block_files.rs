@@ -56,6 +56,8 @@ pub(crate) struct BlockFiles {
     open: Arc<Mutex<FileCache>>,
     number: u64,
     is_writable: bool,
+    /// These files write one checkpoint, so the directory needs an fsync only before and after the state file.
+    writes_checkpoint: bool,
     presence: Presence,
     /// Erased ranges that the next `sync` writes, because that takes a journal in an authenticated file, and a copy of a
     /// file that has another name.
@@ -151,6 +153,7 @@ impl BlockFiles {
             open: Arc::default(),
             number: 0,
             is_writable: false,
+            writes_checkpoint: false,
             presence: Presence::Created,
             erased,
             checkpoint: None,
@@ -204,6 +207,10 @@ impl BlockFiles {
             content.file().sync_data()
         };
         let written = options.clone().truncate(true).open(&temp_path).and_then(put);
+        if matches!(name, FileName::State(_)) {
+            // The files that it refers to come first, also those of a checkpoint that has failed.
+            sync_directory(&self.directory)?;
+        }
         match written {
             Ok(()) => fs::rename(&temp_path, path)?,
             Err(error) => {
@@ -215,7 +222,15 @@ impl BlockFiles {
                 options.truncate(false).open(&path).and_then(put)?;
             }
         }
-        sync_directory(&self.directory)
+        self.sync_name(name)
+    }
+
+    /// Makes the name of a file durable, unless the state file of the same checkpoint will.
+    fn sync_name(&self, name: FileName) -> io::Result<()> {
+        match name {
+            FileName::Block(_) | FileName::Index(_) if self.writes_checkpoint => Ok(()),
+            _ => sync_directory(&self.directory),
+        }
     }
 
     /// Zeroes the erased ranges in `bytes`, which were read at `offset`.
@@ -379,7 +394,7 @@ impl BlockStorage for BlockFiles {
             None => self.with_file(name, false, |file| file.file().sync_data())?,
         }
         self.erased.remove(&name);
-        sync_directory(&self.directory).map_err(|error| to_storage_error(&error))
+        self.sync_name(name).map_err(|error| to_storage_error(&error))
     }
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
@@ -400,7 +415,7 @@ impl BlockStorage for BlockFiles {
         }
         writes.superseded_files().for_each(|name| self.close_cached(name));
         let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
-        files.is_writable = self.is_writable;
+        (files.is_writable, files.writes_checkpoint) = (self.is_writable, true);
         let (sender, receiver) = mpsc::sync_channel(1);
         self.checkpoint = Some(receiver);
         self.background().write_checkpoint(self.group, move || {

@@ -454,6 +454,10 @@ impl WalFiles for WalDir {
     }
 
     fn close(&mut self, segment: u64, bytes: u64) {
+        // Its payload files have filled it. At its full size, it can be reused as the next such segment.
+        if self.payloads.has_files(segment) {
+            return;
+        }
         let Ok(opened) = self.segment(segment) else { return };
         let Ok(Some(size)) = opened.content.size_for(bytes) else { return };
         // If truncation fails, the space is freed when the segment is removed.

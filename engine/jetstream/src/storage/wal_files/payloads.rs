@@ -42,6 +42,10 @@ impl Payloads {
         }
     }
 
+    pub(super) fn has_files(&self, segment: u64) -> bool {
+        self.durable.iter().any(|name| name.segment == segment)
+    }
+
     /// Returns whether a file that the records of `segment` need has been deleted.
     pub(super) fn lacks_file(&self, directory: &Path, segment: u64) -> bool {
         let mut names = self.durable.iter().filter(|name| name.segment == segment);
