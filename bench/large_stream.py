@@ -5,9 +5,10 @@
 Without `--server`, both servers are measured. Each is filled, restarted after SIGKILL, and restarted after a clean
 shutdown. Restart time runs from exec until stream info reports all messages. The info latency is a median.
 
-The store is then evicted from the page cache before each kind of lookup ("cold"), and the same lookups are repeated
-("warm"). Gets by sequence and by time are medians over random messages. "One subject" is the time
-to create a consumer for one subject from the middle of the stream, and to pull up to 100 messages.
+Before each kind of lookup, the server is restarted and its store is evicted from the page cache ("cold"). The same
+lookups are then repeated ("warm"). Gets by sequence and by time are medians over random messages. "One subject" is the
+time to create a consumer for one subject from the middle of the stream, and to pull up to 100 messages. Another client
+meanwhile publishes to another stream, and its longest wait is reported.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ import signal
 import statistics
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -38,6 +41,7 @@ _FILL_SECONDS_MAX = 900.0
 _READY_SECONDS_MAX = 300.0
 # Polling interval.
 _PAUSE_SECONDS = 0.02
+_PROBE_PAUSE_SECONDS = 0.002
 _INFO_SAMPLES = 9
 _GET_SAMPLES = 100
 _PULLED_MAX = 100
@@ -100,27 +104,54 @@ def filtered_read_seconds(client: ApiClient, subject: str, first_seq: int) -> fl
     return time.monotonic() - begin
 
 
+def longest_publish_seconds(server: Server, is_done: threading.Event) -> float:
+    """Publish to another stream until `is_done` is set, and return the longest wait for an ack."""
+    longest = 0.0
+    with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
+        while not is_done.wait(_PROBE_PAUSE_SECONDS):
+            begin = time.monotonic()
+            client.send("OTHER", "")
+            while not client.receive(_READY_SECONDS_MAX):
+                pass
+            longest = max(longest, time.monotonic() - begin)
+    return longest
+
+
 def measure_lookups(label: str, server: Server, load: Load, directory: Path) -> None:
     """Print the latency of each kind of lookup, cold and then warm."""
     seqs = random.Random(1).choices(range(1, load.messages + 1), k=_GET_SAMPLES)
     with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
         state = client.request(INFO)["state"]
-        first, last = (datetime.fromisoformat(state[key]) for key in ("first_ts", "last_ts"))
-        times = [first + (last - first) * (1 - seq / load.messages) for seq in seqs]
         subject = client.request(GET, '{"seq":1}')["message"]["subject"]
-        lookups: list[Callable[[], float]] = [
-            lambda: median_get_seconds(client, [json.dumps({"seq": seq}) for seq in seqs]),
-            lambda: median_get_seconds(client, [json.dumps({"start_time": at.isoformat()}) for at in times]),
-            lambda: filtered_read_seconds(client, subject, load.messages // 2),
-        ]
-        cold, warm = [], []
-        for lookup in lookups:
-            evict(directory)
-            cold.append(lookup())
-            warm.append(lookup())
-    for phase, seconds in (("cold", cold), ("warm", warm)):
-        results = zip(("by sequence", "by time", "one subject"), seconds, strict=True)
-        print(f"{label:<8}{phase:<14}" + ", ".join(f"{name} {took * 1e3:.2f} ms" for name, took in results), flush=True)
+    first, last = (datetime.fromisoformat(state[key]) for key in ("first_ts", "last_ts"))
+    by_seq = [json.dumps({"seq": seq}) for seq in seqs]
+    by_time = [json.dumps({"start_time": (first + (last - first) * (seq / load.messages)).isoformat()}) for seq in seqs]
+
+    def by_subject(client: ApiClient) -> str:
+        client.request_until_accepted("STREAM.CREATE.OTHER", '{"name":"OTHER","storage":"memory"}')
+        is_done = threading.Event()
+        with ThreadPoolExecutor() as pool:
+            longest = pool.submit(longest_publish_seconds, server, is_done)
+            try:
+                seconds = filtered_read_seconds(client, subject, load.messages // 2)
+            finally:
+                is_done.set()
+        return f"one subject {seconds * 1e3:.0f} ms, while another stream waited up to {longest.result() * 1e3:.1f} ms"
+
+    lookups: list[Callable[[ApiClient], str]] = [
+        lambda client: f"by sequence {median_get_seconds(client, by_seq) * 1e3:.2f} ms",
+        lambda client: f"by time {median_get_seconds(client, by_time) * 1e3:.2f} ms",
+        by_subject,
+    ]
+    for lookup in lookups:
+        # A server's own cache would otherwise keep what the previous lookups have read.
+        server.stop()
+        server.start(_READY_SECONDS_MAX)
+        wait_complete(server, load.messages, time.monotonic())
+        evict(directory)
+        with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
+            for phase in ("cold", "warm"):
+                print(f"{label:<8}{phase:<14}{lookup(client)}", flush=True)
 
 
 def fill(server: Server, load: Load) -> float:

@@ -67,3 +67,31 @@ async def test_index_that_is_damaged_after_the_start_is_rebuilt(fleet):
         assert (await js.api("STREAM.PURGE.OLD", filter="OLD.1"))["purged"] == 200
     await cluster.wait_for_log("n1", "1.idx is corrupt; rebuilt from its block")
     await cluster.wait_healthy()
+
+
+async def test_consumer_whose_count_takes_many_steps_reports_and_delivers_the_right_messages(fleet):
+    cluster, subjects, rounds = OperatedCluster(fleet, 1), 1000, 40
+    await cluster.start(more=NO_ROOM).wait_healthy()
+    async with cluster.client() as js:
+        await js.create_stream_when_ready("WIDE", max_bytes=1 << 30, max_msgs_per_subject=100)
+        for seq in range(1, subjects * rounds + 1):
+            await js.client.send(b"PUB WIDE.%d 1000\r\n%b\r\n" % (seq % subjects, bytes(1000)))
+        await js.wait_for_messages("WIDE", subjects * rounds)
+    cluster.stop("n1")
+    await cluster.start(more=NO_ROOM).wait_healthy()
+    start = {"deliver_policy": "by_start_sequence", "opt_start_seq": 1000}
+    expected = [seq for seq in range(1000, subjects * rounds) if seq % subjects == 500]
+    async with cluster.client() as js:
+        for name, subject in (("literal", "WIDE.500"), ("wildcard", "*.500")):
+            created = await js.create_consumer("WIDE", name, filter_subject=subject, **start)
+            assert created["num_pending"] == len(expected)
+    assert await metric(cluster.fleet["n1"], "index_loads_total") > 8
+    cluster.stop("n1")
+    await cluster.start(more=NO_ROOM).wait_healthy()
+    async with cluster.client() as js:
+        await js.pull("WIDE", "literal", {"batch": 100, "no_wait": True})
+        replies = [(await js.next_delivery()).reply.split(".") for _ in expected]
+        assert [int(reply[-4]) for reply in replies] == expected
+        assert [int(reply[-1]) for reply in replies] == list(reversed(range(len(expected))))
+        listed = await js.api("CONSUMER.LIST.WIDE")
+        assert [consumer["num_pending"] for consumer in listed["consumers"]] == [0, len(expected)]

@@ -342,7 +342,7 @@ impl ToPy for queries::ConsumerDefinition {
 }
 impl ToPy for queries::ConsumerView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters } => instance!(py, queries.ConsumerView(name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters)),
+        Self { name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters } => instance!(py, queries.ConsumerView(name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters)),
     } }
 }
 impl ToPy for queries::DeadLetterBacklog {

@@ -76,6 +76,8 @@ class ConsumerView(Struct, frozen=True, omit_defaults=True):
     num_redelivered: int
     num_waiting: int
     num_pending: int
+    is_counting: bool = False
+    """`num_pending` is not known yet. The worker completes such a view before it sends it."""
     push_bound: bool = False
     paused: bool = False
     pause_remaining: int = 0

@@ -9,6 +9,7 @@ pub(crate) mod memory_budget;
 pub(crate) mod proposer;
 pub(crate) mod quotas;
 pub(crate) mod replica;
+mod responses;
 pub(crate) mod table;
 pub(crate) mod tasks;
 mod workers;

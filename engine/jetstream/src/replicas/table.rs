@@ -28,6 +28,7 @@ use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::memory_budget::MemoryBudget;
 use crate::replicas::quotas::Quotas;
 use crate::replicas::replica::Replica;
+use crate::replicas::responses::Responses;
 use crate::replicas::tasks::{Apply, Deliver, Entry};
 use crate::replicas::workers::{Loan, Share, Task, Workers};
 use crate::storage::block_files::StreamFiles;
@@ -49,6 +50,7 @@ pub(crate) struct Replicas {
     memory: MemoryBudget,
     /// The request that waits for the next change in `quotas`.
     usage_request: Option<u64>,
+    responses: Responses,
     batch_quota: BatchQuota,
     buffer_pool: BufferPool,
     /// Stream timers. An item is stale if its stream has been rescheduled.
@@ -92,6 +94,7 @@ impl Replicas {
             quotas: Quotas::default(),
             memory: MemoryBudget::default(),
             usage_request: None,
+            responses: Responses::new(Arc::clone(&events)),
             batch_quota: BatchQuota::default(),
             buffer_pool: BufferPool::default(),
             timers: BinaryHeap::new(),
@@ -198,9 +201,9 @@ impl Replicas {
         self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
     }
 
-    /// Returns true if a stream awaits a delivery pass or has an entry to propose.
+    /// Returns true if a stream awaits a delivery pass or has an entry to propose, or if a response is incomplete.
     pub(crate) fn has_work(&self) -> bool {
-        !self.touched.is_empty() || !self.to_propose.is_empty()
+        !self.touched.is_empty() || !self.to_propose.is_empty() || self.responses.next_group().is_some()
     }
 
     pub(super) fn take_to_propose(&mut self) -> BTreeSet<u32> {
@@ -257,7 +260,7 @@ impl Replicas {
         self.report_usage();
         self.effects.propose.clear();
         for (request_id, result) in self.effects.responses.drain(..) {
-            self.events.respond(request_id, result.map(Reply::Command));
+            self.responses.send(group, request_id, result.map(Reply::Command));
         }
         self.events.push(
             self.effects.events.drain(..).map(|notification| StreamEvent::StreamNotified { group, notification }),
@@ -376,7 +379,16 @@ impl Replicas {
         if replica.stream().needs_repair() {
             self.process_effects(group);
         }
-        self.events.respond(request_id, result.map(Reply::Query));
+        self.responses.send(group, request_id, result.map(Reply::Query));
+    }
+
+    /// Does one step of the work that an incomplete response waits for.
+    pub(crate) fn continue_responses(&mut self) {
+        let Some(group) = self.responses.next_group() else { return };
+        self.responses.continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now_ns);
+        if self.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
+            self.process_effects(group);
+        }
     }
 
     /// Returns the state of a stream that is open.

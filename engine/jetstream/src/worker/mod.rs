@@ -244,6 +244,7 @@ impl StreamWorker {
         self.replicas.deliver(&self.raft, self.exchange.is_congested());
         let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
         self.api_reads.advance(ctx, &self.exchange);
+        self.replicas.continue_responses();
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();

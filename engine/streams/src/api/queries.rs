@@ -172,6 +172,9 @@ pub struct ConsumerView {
     pub num_redelivered: usize,
     pub num_waiting: usize,
     pub num_pending: u64,
+    /// `num_pending` is not known yet. The worker completes such a view before it sends it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_counting: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub push_bound: bool,
     #[serde(skip_serializing_if = "is_default")]

@@ -7,7 +7,7 @@ use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::store::{BlockStorage, Store, Unreadable};
+use crate::store::{BlockStorage, Store, Unfinished, Unreadable};
 
 /// Result of looking for the next message.
 enum Next {
@@ -17,6 +17,8 @@ enum Next {
     Exhausted(u64),
     /// Blocked by `max_ack_pending`, or by waiting dead letters.
     MaxAckPending,
+    /// A long count or search has done one step.
+    Unfinished,
     /// No messages are available.
     End,
 }
@@ -31,11 +33,13 @@ impl Consumer {
             self.leader.acked_ns = ctx.now_ns;
             self.record_deliveries(ctx.out); // the ack floor moves only past recorded deliveries
         }
+        self.leader.is_searching = false;
         let mut allowance = self.leader.pacing.begin(ctx.store.totals().last_seq, ctx.out.queued_bytes, ctx.now_ns);
-        while self.leader.pacing.allows(&allowance) {
+        let step = ctx.store.begin_step();
+        while self.leader.pacing.allows(&allowance) && !ctx.store.has_done_step(step) {
             let start = ctx.out.outgoing.len();
             if !self.deliver_one(ctx) {
-                return false;
+                return self.leader.is_searching;
             }
             self.leader.pacing.spend(&mut allowance, ctx.out.outgoing.len() - start);
         }
@@ -58,6 +62,10 @@ impl Consumer {
         let (seq, is_redelivery) = match self.next_message(ctx.store) {
             Next::Message(seq, is_redelivery) => (seq, is_redelivery),
             Next::MaxAckPending => return false,
+            Next::Unfinished => {
+                self.leader.is_searching = true;
+                return false;
+            }
             Next::Exhausted(seq) => {
                 if let Some(entry) = self.position.pending.get_mut(seq) {
                     entry.queued = false;
@@ -110,6 +118,9 @@ impl Consumer {
 
     #[inline]
     fn next_message<B: BlockStorage>(&mut self, store: &mut Store<B>) -> Next {
+        if self.is_counting(store) {
+            return Next::Unfinished;
+        }
         while let Some(&seq) = self.leader.redeliveries.front() {
             if self.awaits_redelivery(seq, store) {
                 let deliveries = self.position.pending.get(seq).map_or(0, |entry| entry.deliveries());
@@ -126,7 +137,10 @@ impl Consumer {
         if self.leader.num_pending == Some(0) {
             return Next::End;
         }
-        self.position.next(&mut self.filter, store).map_or(Next::End, |seq| Next::Message(seq, false))
+        match self.position.next(&mut self.filter, store) {
+            Ok(found) => found.map_or(Next::End, |seq| Next::Message(seq, false)),
+            Err(Unfinished) => Next::Unfinished,
+        }
     }
 
     /// Returns false for an entry of the redelivery queue that was since acknowledged, delayed or removed.
@@ -140,6 +154,12 @@ impl Consumer {
     pub(super) fn is_at_max_ack_pending(&self) -> bool {
         let limit = self.config.max_ack_pending;
         limit > 0 && self.position.policy != AckPolicy::None && self.position.pending.num_ack_pending() as i64 >= limit
+    }
+
+    /// Does one step towards `num_pending` if that would load many indexes. Returns true if more steps are needed.
+    #[inline]
+    pub(crate) fn is_counting<B: BlockStorage>(&mut self, store: &Store<B>) -> bool {
+        self.leader.num_pending.is_none() && !store.prepare_count(&mut self.filter, self.position.filtered_from())
     }
 
     /// Returns the number of messages not yet delivered, and caches it.
@@ -158,6 +178,7 @@ impl Consumer {
 
     /// Drops the cached `num_pending`, which is too high if an index was unavailable.
     pub(crate) fn recount_pending(&mut self) {
+        self.filter.forget_progress();
         self.leader.num_pending = None;
     }
 

@@ -109,7 +109,7 @@ impl Consumer {
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
-        if request.no_wait {
+        if request.no_wait && !self.is_counting(ctx.store) {
             let requested = self.leader.waiting.messages_requested();
             let redeliveries = self.leader.redeliveries.iter().filter(|&&seq| self.awaits_redelivery(seq, ctx.store));
             let available = redeliveries.take(requested.max(1) as usize).count() as u64 + self.num_pending(ctx.store);

@@ -19,7 +19,8 @@ impl Consumer {
 
     /// Returns the consumer's state, without its dead letters.
     pub(crate) fn view<B: BlockStorage>(&mut self, ctx: &ConsumerContext<'_, B>) -> ConsumerView {
-        let num_pending = self.num_pending(ctx.store);
+        let is_counting = self.is_counting(ctx.store);
+        let num_pending = if is_counting { 0 } else { self.num_pending(ctx.store) };
         let (position, leader, paused) = (&self.position, &self.leader, self.is_paused(ctx.now_ns));
         let sequence_info = |pair: SequencePair, last_ns: i64| SequenceInfo {
             consumer_seq: pair.consumer,
@@ -42,6 +43,7 @@ impl Consumer {
             num_redelivered: if self.config.max_deliver == 1 { 0 } else { position.redelivered() },
             num_waiting: leader.waiting.list.len(),
             num_pending,
+            is_counting,
             push_bound: self.config.is_push() && leader.push.bound,
             paused,
             pause_remaining: if paused { self.paused_until_ns - ctx.now_ns } else { 0 },

@@ -91,6 +91,8 @@ struct LeaderState {
     scanned_to: u64,
     /// A search has reached the end of the stream since the last delivery or new receiver.
     has_scanned: bool,
+    /// The last delivery pass ended with one step of a long count or search.
+    is_searching: bool,
     /// The stream removed a pending message since the last delivery pass.
     lost_pending: bool,
     /// The filter changed, so removals may miss unrecorded deliveries that matched the old one.

@@ -9,7 +9,7 @@ use super::pending::{Pending, PendingEntry, PARKED};
 use super::AckPolicy;
 pub(super) use crate::api::SequencePair;
 use crate::encoding::binary::Reader;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, Store, Unfinished};
 
 /// A consumer's delivery and ack state.
 #[derive(Debug, Default)]
@@ -48,22 +48,32 @@ impl Position {
 
     /// Returns the next message not yet delivered.
     #[inline]
-    pub(super) fn next<B: BlockStorage>(&self, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
+    pub(super) fn next<B: BlockStorage>(
+        &self,
+        filter: &mut Filter,
+        store: &mut Store<B>,
+    ) -> Result<Option<u64>, Unfinished> {
         let from = self.delivered.stream + 1;
         if from <= self.initial_until {
             let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
             if let Some(&seq) = rest.iter().find(|&&seq| store.contains(seq)) {
-                return Some(seq);
+                return Ok(Some(seq));
             }
         }
-        store.next(filter, from.max(self.initial_until + 1))
+        store.next_in_steps(filter, self.filtered_from())
+    }
+
+    /// Returns the sequence from which every matching message is still to be delivered.
+    #[inline]
+    pub(super) fn filtered_from(&self) -> u64 {
+        self.delivered.stream.max(self.initial_until) + 1
     }
 
     /// Counts the messages not yet delivered.
     pub(super) fn num_pending<B: BlockStorage>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
         let from = self.delivered.stream + 1;
         let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.contains(seq)).count();
-        initial as u64 + store.count(filter, from.max(self.initial_until + 1))
+        initial as u64 + store.count(filter, self.filtered_from())
     }
 
     /// Returns whether a matching message is still due for its first delivery.

@@ -26,14 +26,15 @@ impl Oldest {
 impl Consumer {
     /// Returns since when the oldest undelivered or unacknowledged message has waited, if that is too long.
     pub(crate) fn stalled_since_ns<B: BlockStorage>(&mut self, store: &mut Store<B>, now_ns: i64) -> Option<i64> {
-        if self.is_paused(now_ns) || self.config.direct || self.config.is_durable_sourcing() {
+        if self.is_paused(now_ns) || self.config.direct || self.config.is_durable_sourcing() || self.is_counting(store)
+        {
             return None;
         }
         let unacknowledged = self.position.pending.iter().next().map(|entry| entry.seq);
         let seq = match unacknowledged {
             Some(seq) => seq,
             None if self.num_pending(store) == 0 => return None,
-            None => self.position.next(&mut self.filter, store)?,
+            None => self.position.next(&mut self.filter, store).ok()??,
         };
         let leader = &mut self.leader;
         if leader.oldest.seq != seq {

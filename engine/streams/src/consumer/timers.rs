@@ -153,7 +153,7 @@ impl Consumer {
 
     /// Reports a consumer that has messages and an eligible receiver but is not delivering.
     fn detect_stall<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none();
+        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none() && !self.is_counting(ctx.store);
         if !is_unblocked || (self.leader.redeliveries.is_empty() && self.num_pending(ctx.store) == 0) {
             self.leader.stuck_since_ns = 0;
         } else if self.leader.stuck_since_ns == 0 {
@@ -192,6 +192,9 @@ impl Consumer {
         }
         if push.is_stalled() {
             return Some("a flow control request is not answered");
+        }
+        if self.leader.is_searching {
+            return Some("the stream is being searched for matching messages");
         }
         if self.leader.wake_ns > now_ns {
             return self

@@ -88,12 +88,12 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn encode_state(&mut self, extra: &[u8]) -> Vec<u8> {
         let mut image = MAGIC.to_vec();
         image.extend_from_slice(&self.checkpoints.to_le_bytes());
-        self.save(&mut image);
+        let entry_bytes = self.save(&mut image);
         push_string(&mut image, extra);
         self.lost.save(&mut image);
         let before = image.len();
         self.save_summaries(&mut Writer(&mut image));
-        self.summary_bytes = image.len() - before;
+        self.block_list_bytes = entry_bytes + image.len() - before;
         image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
         image
     }
@@ -110,10 +110,11 @@ impl<B: BlockStorage> Store<B> {
 
     /// Estimates the bytes that a checkpoint writes.
     pub fn checkpoint_bytes(&self) -> u64 {
-        (self.subjects.as_slice().len() * 32 + self.segments.len() * 64 + self.summary_bytes + SLOTS_MAX) as u64
+        (self.subjects.as_slice().len() * 32 + self.block_list_bytes + SLOTS_MAX) as u64
     }
 
-    fn save(&self, out: &mut Vec<u8>) {
+    /// Returns the size of the entries of all blocks but the last.
+    fn save(&self, out: &mut Vec<u8>) -> usize {
         let Totals { messages, bytes, first_seq, last_seq, last_time_ns } = self.totals;
         for number in [messages, bytes, first_seq, last_seq, last_time_ns as u64, self.next_block] {
             out.extend_from_slice(&number.to_le_bytes());
@@ -125,11 +126,14 @@ impl<B: BlockStorage> Store<B> {
             out.extend_from_slice(name);
         }
         out.extend_from_slice(&(self.segments.len() as u32).to_le_bytes());
+        let (start, mut entry_bytes) = (out.len(), 0);
         for segment in &self.segments {
+            entry_bytes = out.len() - start;
             save_segment(segment, out);
         }
         out.extend_from_slice(&(self.damage.corrupt.len() as u32).to_le_bytes());
         out.extend(self.damage.corrupt.iter().flat_map(u64::to_le_bytes));
+        entry_bytes
     }
 
     fn slots_in_files(&self) -> usize {

@@ -4,6 +4,7 @@
 //! outcome. The store stays in use meanwhile, but has only one checkpoint in progress.
 
 use super::files::{BlockStorage, FileName, StorageError};
+use super::segment::Segment;
 use super::{index_file, Store};
 
 /// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
@@ -153,6 +154,10 @@ impl<B: BlockStorage> Store<B> {
             self.position_of(block).into_iter().for_each(|at| self.segments[at].set_has_file(false));
         }
         self.segments.iter().for_each(|segment| self.allow_eviction(segment));
+        if self.loading.has_evicted.get() {
+            // The stream does not fit, so indexes that it only writes would crowd out those that are read.
+            self.segments.iter().for_each(Segment::evict_if_unused);
+        }
         for name in writes.removed {
             if let FileName::Compressed(block) = name {
                 self.compressed.remove(&block);

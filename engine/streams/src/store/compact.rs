@@ -16,10 +16,12 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn compact_once(&mut self) -> bool {
         let Some(run) = self.find_compaction_range() else { return false };
         let block = self.next_block;
-        let Some(first) = self.segments.get(run.start).map(|segment| (segment.first, segment.first_time_ns)) else {
-            return false;
-        };
-        let mut new = Segment::new(block, first.0, first.1);
+        let (oldest, end) = (&self.segments[run.start], self.segments[run.end - 1].end_seq());
+        let (first, begun_ns) = (oldest.first_live_seq(), oldest.first_time_ns);
+        let Ok(time_ns) = self.time_of(first) else { return false };
+        let live = self.segments.range(run.clone()).map(|segment| u64::from(segment.live)).sum();
+        let is_dense = end - first <= SLOTS_MAX as u64 && self.options.prefers_dense(live, end - first);
+        let mut new = Segment::new(block, first, time_ns.unwrap_or(begun_ns));
         let mut tail = Tail::open(block);
         let (mut subject, mut headers, mut payload) = (Vec::new(), Vec::new(), Vec::new());
         for at in run.clone() {
@@ -41,7 +43,12 @@ impl<B: BlockStorage> Store<B> {
                 }
                 let time_ns = message.time_ns;
                 tail.push(Message { seq, time_ns, subject: &subject, headers: &headers, payload: &payload });
-                new.push_sparse(seq, id, new.end, length);
+                if is_dense {
+                    new.pad_to(seq);
+                    new.push(id, length);
+                } else {
+                    new.push_sparse(seq, id, new.end, length);
+                }
                 if let Some(next) = link {
                     new.link(new.slots() - 1, next);
                 }
@@ -69,14 +76,19 @@ impl<B: BlockStorage> Store<B> {
         let sealed = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
         let mut start = 0;
         while start < sealed {
-            let first = self.segments.get(start)?.first;
+            let first = self.segments.get(start)?.first_live_seq();
             let (mut end, mut slots, mut live, mut total) = (start, 0, 0, 0);
             for segment in self.segments.range(start..sealed).take(BLOCKS_MAX) {
                 let is_settled = segment.live_bytes * 2 > u64::from(segment.end.max(self.options.block_bytes / 2));
+                let span = segment.end_seq() - first;
+                let outgrows_dense = end > start
+                    && span > SLOTS_MAX as u64
+                    && self.options.prefers_dense(slots as u64 + u64::from(segment.live), span);
                 let fits = !is_settled
+                    && !outgrows_dense
                     && live + segment.live_bytes <= u64::from(self.options.block_bytes) / 2
                     && slots + segment.live as usize <= SLOTS_MAX / 2
-                    && segment.end_seq() - first < u64::from(u32::MAX);
+                    && span < u64::from(u32::MAX);
                 if !fits {
                     break;
                 }

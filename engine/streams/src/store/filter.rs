@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
 
+use super::stepwise::BlockCounts;
 use super::subjects::SubjectId;
 
 /// Cached match results.
@@ -28,6 +29,9 @@ pub struct Filter {
     /// Match results by subject ID, valid for `epoch`.
     cache: Vec<u8>,
     epoch: u64,
+    /// The progress of a [search and of a count](super::stepwise): sequences without a match, and the matches by block.
+    pub(super) searched: Range<u64>,
+    pub(super) block_counts: Option<Box<BlockCounts>>,
 }
 
 impl Filter {
@@ -123,6 +127,11 @@ impl Filter {
             *cached = if is_match { MATCH } else { NO_MATCH };
         }
         is_match
+    }
+
+    /// Makes searches and counts start anew, because the subjects of stored messages have been repaired.
+    pub(crate) fn forget_progress(&mut self) {
+        (self.searched, self.block_counts) = Default::default();
     }
 
     /// Frees the match cache.

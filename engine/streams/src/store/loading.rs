@@ -18,6 +18,8 @@ use super::{Store, Unreadable};
 pub(super) struct Loading {
     /// The segment at which the search for an unused index continues.
     hand: Cell<usize>,
+    /// How many index files this store has read.
+    pub(super) loads: Cell<u64>,
     /// Some index has been evicted or was never loaded, so the links between messages have gaps.
     pub(super) has_evicted: Cell<bool>,
     /// Why an index cannot be loaded, by block.
@@ -74,6 +76,7 @@ impl<B: BlockStorage> Store<B> {
     fn load_file(&self, segment: &Segment) -> bool {
         self.evict_until(|| self.cache.has_room(segment.slots() * SLOT_BYTES), 2);
         self.cache.count_load();
+        self.loading.loads.set(self.loading.loads.get() + 1);
         let columns = index_file::read(&self.blocks, segment.block, index_file::file_bytes(segment));
         let Some(mut columns) = columns else { return false };
         // A file that was written again lacks the messages that were removed after the older checkpoint.

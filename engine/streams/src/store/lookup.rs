@@ -10,6 +10,7 @@ use natsfleet_core::subjects::subject;
 use super::files::BlockStorage;
 use super::filter::{Filter, FEW_SUBJECTS};
 use super::segment::Segment;
+use super::stepwise::BlockCounts;
 use super::subjects::{SubjectId, NONE};
 use super::{Store, Totals, Unreadable};
 
@@ -61,13 +62,16 @@ impl<B: BlockStorage> Store<B> {
     }
 
     fn search(&self, filter: &mut Filter, seq: u64) -> Option<u64> {
-        let mut wanted = None;
+        let (mut wanted, mut loads) = (None, 0);
         for segment in self.segments_from(seq) {
             if segment.is_evicted() && wanted.get_or_insert_with(|| self.wanted(filter, seq)).count(segment) == Some(0)
             {
                 continue;
             }
             let Some(start) = first_live(segment, seq) else { continue };
+            if self.search_limit.stops(&mut loads, segment, start) {
+                return Some(start);
+            }
             let Some(index) = self.index(segment) else { return Some(start) };
             let from = segment.slot_from(start);
             if let Some(at) = index.subjects()[from..].iter().position(|&id| id != NONE && self.matches_id(filter, id))
@@ -80,14 +84,21 @@ impl<B: BlockStorage> Store<B> {
 
     /// Collects the matching subjects that have a message at or after `seq`.
     fn wanted(&self, filter: &mut Filter, seq: u64) -> Wanted {
-        let mut wanted = Wanted { ids: Vec::new(), first: u64::MAX, last: 0 };
-        for (id, subject) in self.subjects.iter().filter(|(_, subject)| subject.last >= seq) {
-            if self.matches_id(filter, id) {
-                wanted.ids.push(id);
-                (wanted.first, wanted.last) = (wanted.first.min(subject.first), wanted.last.max(subject.last));
+        let is_ahead = |id: &SubjectId| self.subjects.get(*id).is_some_and(|subject| subject.last >= seq);
+        let mut ids: Vec<SubjectId> = match filter.literals() {
+            Some(names) => names.iter().filter_map(|name| self.subjects.find(name)).filter(is_ahead).collect(),
+            None => {
+                let ahead = self.subjects.iter().map(|(id, _)| id).filter(is_ahead);
+                ahead.filter(|&id| self.matches_id(filter, id)).collect()
             }
+        };
+        ids.sort_unstable();
+        ids.dedup();
+        let (mut first, mut last, mut messages) = (u64::MAX, 0, 0);
+        for subject in ids.iter().filter_map(|&id| self.subjects.get(id)) {
+            (first, last, messages) = (first.min(subject.first), last.max(subject.last), messages + subject.count);
         }
-        wanted
+        Wanted { ids, first, last, messages }
     }
 
     #[inline]
@@ -137,9 +148,12 @@ impl<B: BlockStorage> Store<B> {
     fn find_from(&self, id: SubjectId, seq: u64) -> Option<u64> {
         let last = self.subjects.get(id)?.last;
         let segments = self.segments_from(seq).take_while(|segment| segment.first <= last);
-        segments.filter(|segment| may_have(segment, id)).find_map(|segment| match self.index(segment) {
-            Some(index) => index.find(segment.slot_from(seq), id).map(|slot| segment.seq(slot)),
-            None => first_live(segment, seq),
+        let mut loads = 0;
+        segments.filter(|segment| may_have(segment, id)).find_map(|segment| {
+            let start = first_live(segment, seq)?;
+            let index = (!self.search_limit.stops(&mut loads, segment, start)).then(|| self.index(segment));
+            let Some(index) = index.flatten() else { return Some(start) };
+            index.find(segment.slot_from(start), id).map(|slot| segment.seq(slot))
         })
     }
 
@@ -188,6 +202,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Counts the messages at or after `seq` that match `filter`.
     pub fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
+        let prepared = filter.block_counts.take().unwrap_or_default();
         if seq > self.totals.last_seq {
             return 0;
         }
@@ -195,6 +210,9 @@ impl<B: BlockStorage> Store<B> {
         if filter.is_all() {
             let counts = self.segments_from(seq).map(|segment| segment.count_live(segment.slot_from(seq)) as u64);
             return if from_start { self.totals.messages } else { counts.sum() };
+        }
+        if self.has_evicted_after(seq) {
+            return self.count_with_summaries(filter, seq, &prepared);
         }
         // Each literal that has messages on both sides of `seq` may need a scan of its own.
         if let Some(literals) = filter.literals() {
@@ -209,11 +227,46 @@ impl<B: BlockStorage> Store<B> {
             let matching = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
             return matching.map(|(_, subject)| subject.count).sum();
         }
-        let has_evicted = self.loading.has_evicted.get() && self.segments_from(seq).any(Segment::is_evicted);
-        let wanted = has_evicted.then(|| self.wanted(filter, seq));
-        let count = self.count_slots(seq, wanted, |id| self.matches_id(filter, id));
+        let count = self.count_slots(seq, |_| None, |ids| self.count_matches(filter, ids));
         filter.clear_cache();
         count
+    }
+
+    /// Returns whether a count from `seq` may need an evicted index. One from the start uses the totals of the subjects.
+    fn has_evicted_after(&self, seq: u64) -> bool {
+        self.loading.has_evicted.get()
+            && seq > self.totals.first_seq
+            && self.segments_from(seq).any(Segment::is_evicted)
+    }
+
+    fn count_with_summaries(&self, filter: &mut Filter, seq: u64, prepared: &BlockCounts) -> u64 {
+        let wanted = self.wanted(filter, seq);
+        let known = |segment: &Segment| prepared.get(segment).or_else(|| wanted.count(segment));
+        let count = match wanted.first >= seq {
+            true => wanted.messages,
+            false => self.count_slots(seq, known, |ids| self.count_matches(filter, ids)),
+        };
+        filter.clear_cache();
+        count
+    }
+
+    /// Returns the first sequences of the blocks with an index file that only their index can count.
+    pub(super) fn blocks_to_count(&self, filter: &mut Filter, seq: u64) -> Vec<u64> {
+        if filter.is_all() || !self.has_evicted_after(seq) {
+            return Vec::new();
+        }
+        let wanted = self.wanted(filter, seq);
+        let segments = self.segments_from(seq).take_while(|_| wanted.first < seq);
+        let unknown = segments.filter(|segment| segment.has_file() && wanted.count(segment).is_none());
+        unknown.map(|segment| segment.first).collect()
+    }
+
+    /// Counts the slots of an index whose subject matches.
+    pub(super) fn count_matches(&self, filter: &mut Filter, ids: &[SubjectId]) -> u32 {
+        match filter.literals() {
+            Some([only]) => self.subjects.find(only).map_or(0, |id| count_equal(ids, id)),
+            _ => ids.iter().filter(|&&id| id != NONE && self.matches_id(filter, id)).count() as u32,
+        }
     }
 
     fn count_of(&self, id: SubjectId, seq: u64) -> u64 {
@@ -225,8 +278,8 @@ impl<B: BlockStorage> Store<B> {
             return 0;
         }
         if self.is_scan_shorter(id) {
-            let wanted = Wanted { ids: vec![id], first: subject.first, last: subject.last };
-            return self.count_slots(seq, Some(wanted), |other| other == id);
+            let wanted = Wanted { ids: vec![id], first: subject.first, last: subject.last, messages: subject.count };
+            return self.count_slots(seq, |segment| wanted.count(segment), |ids| count_equal(ids, id));
         }
         let mut before = 0;
         let mut at = subject.first;
@@ -240,14 +293,19 @@ impl<B: BlockStorage> Store<B> {
         subject.count - before
     }
 
-    /// Counts the messages whose subject satisfies `is_match`. With those subjects in `wanted`, summaries are used.
-    fn count_slots(&self, seq: u64, wanted: Option<Wanted>, mut is_match: impl FnMut(SubjectId) -> bool) -> u64 {
+    /// Adds up the matches from `seq` on. `count_index` is called for the blocks whose count is not `known`.
+    fn count_slots(
+        &self,
+        seq: u64,
+        known: impl Fn(&Segment) -> Option<u32>,
+        mut count_index: impl FnMut(&[SubjectId]) -> u32,
+    ) -> u64 {
         let count = |segment: &Segment| {
             let from = segment.slot_from(seq);
-            match wanted.as_ref().and_then(|wanted| wanted.count(segment)) {
+            match known(segment) {
                 Some(count) if count == 0 || from == 0 => count as usize,
                 _ => match self.index(segment) {
-                    Some(index) => index.subjects()[from..].iter().filter(|&&id| id != NONE && is_match(id)).count(),
+                    Some(index) => count_index(&index.subjects()[from..]) as usize,
                     None => segment.count_live(from),
                 },
             }
@@ -371,6 +429,8 @@ struct Wanted {
     /// The first and last sequence that any of them has.
     first: u64,
     last: u64,
+    /// The number of all their messages.
+    messages: u64,
 }
 
 impl Wanted {
@@ -381,6 +441,10 @@ impl Wanted {
             false => segment.summary.as_ref()?.count(&self.ids),
         }
     }
+}
+
+fn count_equal(ids: &[SubjectId], id: SubjectId) -> u32 {
+    ids.iter().map(|&other| u32::from(other == id)).sum()
 }
 
 fn may_have(segment: &Segment, id: SubjectId) -> bool {

@@ -31,6 +31,7 @@ mod record;
 mod repair;
 mod segment;
 mod seq_set;
+mod stepwise;
 mod subjects;
 mod summary;
 mod tail;
@@ -51,6 +52,7 @@ pub use read::Unreadable;
 pub use record::Message;
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
 pub use seq_set::SeqSet;
+pub use stepwise::Unfinished;
 pub use subjects::{Subject, SubjectId};
 
 use cache::ReadCache;
@@ -59,11 +61,16 @@ use loading::Loading;
 use planned::PlannedBlock;
 use read::SingleReads;
 use segment::{Segment, SLOTS_MAX};
-use subjects::{Subjects, NONE};
+use stepwise::SearchLimit;
+use subjects::Subjects;
 use tail::Tail;
 
 /// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
+/// A sparse index of fewer messages is no larger than the summary of a dense one.
+const DENSE_MESSAGES_MIN: u64 = 128;
+/// An index file takes eight bytes for each slot, so this bounds its size per message.
+const DENSE_SLOTS_PER_MESSAGE_MAX: u64 = 64;
 /// Per-message overhead that the API reports for memory streams.
 const MEMORY_OVERHEAD: usize = 16;
 
@@ -78,6 +85,17 @@ pub struct StoreOptions {
     pub seed: u64,
     /// Whether loaded indexes stay in memory, outside the limit of the cache.
     pub keeps_indexes: bool,
+}
+
+impl StoreOptions {
+    /// Returns whether `live` messages among `span` sequences take less memory with a dense index, which can be evicted,
+    /// than with a sparse one, which cannot.
+    fn prefers_dense(self, live: u64, span: u64) -> bool {
+        !self.in_memory
+            && !self.keeps_indexes
+            && live >= DENSE_MESSAGES_MIN
+            && live * DENSE_SLOTS_PER_MESSAGE_MAX > span
+    }
 }
 
 impl Default for StoreOptions {
@@ -112,6 +130,7 @@ pub struct Store<B: BlockStorage> {
     cache: IndexCache,
     loading: Loading,
     single_reads: SingleReads,
+    search_limit: SearchLimit,
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
     has_active_block: bool,
@@ -134,8 +153,8 @@ pub struct Store<B: BlockStorage> {
     checkpoints: u64,
     /// The last sequence in the newest durable checkpoint.
     checkpointed_seq: u64,
-    /// The size of the summaries in the newest checkpoint.
-    summary_bytes: usize,
+    /// The size of the full blocks' entries and of the summaries in the newest checkpoint.
+    block_list_bytes: usize,
     /// The storage is writing the last checkpoint in the background.
     is_checkpointing: bool,
     /// Exports in progress. No file is deleted while there is one.
@@ -158,7 +177,8 @@ impl<B: BlockStorage> Store<B> {
             cache: blocks.index_cache(),
             loading: Loading::default(),
             single_reads: SingleReads::default(),
-            summary_bytes: 0,
+            search_limit: SearchLimit::default(),
+            block_list_bytes: 0,
             blocks,
             options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
@@ -310,9 +330,7 @@ impl<B: BlockStorage> Store<B> {
             self.has_active_block = true;
         }
         if let Some(segment) = self.segments.back_mut() {
-            while segment.end_seq() < seq {
-                segment.push(NONE, 0);
-            }
+            segment.pad_to(seq);
         }
     }
 
@@ -482,7 +500,9 @@ impl<B: BlockStorage> Store<B> {
             if let Some(segment) = self.segments.remove(at) {
                 self.retire_segment(&segment);
             }
-        } else if segment.make_sparse() {
+        } else if !(segment.has_file() && self.options.prefers_dense(segment.live.into(), segment.slots() as u64))
+            && segment.make_sparse()
+        {
             self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
     }

@@ -1,8 +1,8 @@
 //! What a store keeps in memory about one block, and the block's index while that is loaded.
 //!
 //! A dense index has one slot per consecutive sequence. Once it has a file it can be evicted, and then only the totals,
-//! the [`LiveSlots`] and the [`SubjectSummary`] stay. An index whose slots are mostly empty becomes sparse: only live
-//! slots remain, each with its sequence delta and record length. A sparse index has no file.
+//! the [`LiveSlots`] and the [`SubjectSummary`] stay. An index with few messages for its slots becomes sparse: only
+//! live slots remain, each with its sequence delta and record length. A sparse index has no file.
 
 use std::cell::{Cell, Ref, RefCell};
 
@@ -182,6 +182,14 @@ impl Segment {
         found.unwrap_or(self.slots())
     }
 
+    /// The sequence of the first message, or of the first slot if there is none.
+    pub(super) fn first_live_seq(&self) -> u64 {
+        if self.live == 0 {
+            return self.first;
+        }
+        self.seq(self.next_live(0))
+    }
+
     /// Counts the messages from `slot` on.
     pub(super) fn count_live(&self, slot: usize) -> usize {
         match &*self.residence.borrow() {
@@ -295,6 +303,12 @@ impl Segment {
     pub(super) fn push(&mut self, subject: SubjectId, length: u32) {
         self.push_slot(subject, self.end, length);
         self.end += length;
+    }
+
+    /// Adds empty slots to a dense index, so that the next one has `seq`.
+    #[inline]
+    pub(super) fn pad_to(&mut self, seq: u64) {
+        (self.end_seq()..seq).for_each(|_| self.push(NONE, 0));
     }
 
     /// Adds a slot to a sparse index.

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::{InfoTemplate, ReplicaList, Stream};
 use crate::api::Effects;
 use crate::encoding::json::Fields;
+use crate::encoding::times::parse_strict_time;
 use crate::query::get_message;
 use crate::store::BlockStorage;
 
@@ -18,6 +19,7 @@ struct CommonGet {
     seq: Option<u64>,
     last_by_subj: Option<String>,
     next_by_subj: Option<String>,
+    start_time: Option<String>,
 }
 
 impl<B: BlockStorage> Stream<B> {
@@ -52,6 +54,9 @@ impl<B: BlockStorage> Stream<B> {
         let ctx = &mut self.env.context(&mut unused);
         let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
         let (view, mut fields) = (consumers.by_name(name)?.view(&ctx), Fields(out));
+        if view.is_counting {
+            return None;
+        }
         fields
             .raw(&template.head)
             .value(r#","delivered":"#, &view.delivered)
@@ -76,7 +81,9 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Writes the response to `STREAM.MSG.GET` for a client that may read every subject.
     pub fn push_message(&mut self, out: &mut Vec<u8>, body: &[u8]) -> Option<()> {
-        serde_json::from_slice::<CommonGet>(body).ok()?;
+        if let Some(start_time) = serde_json::from_slice::<CommonGet>(body).ok()?.start_time {
+            parse_strict_time(&start_time).filter(|&time_ns| time_ns > 0)?;
+        }
         let request = serde_json::from_slice(body).ok()?;
         let found = get_message(self.contents.store_mut(), &request).ok()?;
         let mut fields = Fields(out);

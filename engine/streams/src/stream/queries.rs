@@ -4,7 +4,8 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 
 use super::Stream;
 use crate::api::{
-    ApiError, ConsumerBackup, Effects, InfoRequest, Query, QueryReply, StalledConsumer, Stalls, StreamState, StreamView,
+    ApiError, ConsumerBackup, ConsumerView, Effects, InfoRequest, Query, QueryReply, StalledConsumer, Stalls,
+    StreamState, StreamView,
 };
 use crate::backup::push_entries;
 use crate::consumer::Consumer;
@@ -55,6 +56,17 @@ impl<B: BlockStorage> Stream<B> {
                 QueryReply::Consumers(views.collect())
             }
         })
+    }
+
+    /// Does one step of the count that a view lacks, and renews the view after the last one. The view of a consumer that
+    /// has been deleted stays as it is, without pending messages.
+    pub fn continue_view(&mut self, view: &mut ConsumerView, now_ns: i64) {
+        match self.query(Query::Consumer { name: view.name.clone() }, now_ns) {
+            Ok(QueryReply::Consumer(current)) if current.watch == view.watch => {
+                *view = ConsumerView { reset_seq: view.reset_seq, ..*current };
+            }
+            _ => view.is_counting = false,
+        }
     }
 
     /// Returns up to `limit` stalled consumers and the stuck dead letters of a stream that this node leads.

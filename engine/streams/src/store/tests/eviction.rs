@@ -3,7 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use crate::store::{BlockStorage, FileName, Filter, IndexCache, MemoryBlocks, StorageError, Store, StoreOptions};
+use crate::store::{
+    BlockStorage, FileName, Filter, IndexCache, MemoryBlocks, StorageError, Store, StoreOptions, Unfinished,
+};
 
 /// A block has 64 messages, so its index takes 768 bytes.
 const OPTIONS: StoreOptions =
@@ -175,4 +177,91 @@ fn message_whose_index_and_record_are_damaged_awaits_repair() {
     assert_eq!(store.unreadable().iter().collect::<Vec<_>>(), [129]);
     assert!(store.message(130).unwrap().is_some() && store.check_index().is_err());
     assert_eq!((store.totals().messages, store.check_invariants()), (MESSAGES, Ok(())));
+}
+
+/// Blocks of 1,000 messages, each with too many subjects for its summary to exclude any.
+const WIDE: StoreOptions = StoreOptions { block_bytes: 20 + 1000 * 40, ..OPTIONS };
+const WIDE_MESSAGES: u64 = 40_000;
+
+/// The first and the last block have `w.000` to `w.999`. The others lack `w.250`, and have many wider gaps after it.
+fn wide_subject(seq: u64) -> String {
+    match seq % 1000 {
+        250 if (1000..39_000).contains(&seq) => "w.251".into(),
+        number @ 300.. if (1000..39_000).contains(&seq) => format!("w.{:03}", number / 4 * 4),
+        number => format!("w.{number:03}"),
+    }
+}
+
+fn wide_store() -> (CachedDisk, Store<CachedDisk>) {
+    let disk = CachedDisk::new(2 * 1000 * 12);
+    let (mut store, _) = Store::open(disk.clone(), WIDE).unwrap();
+    (1..=WIDE_MESSAGES).for_each(|seq| _ = store.append(seq as i64, wide_subject(seq).as_bytes(), b"", b"12345"));
+    store.checkpoint(b"").unwrap();
+    drop(store);
+    (disk.clone(), Store::open(disk, WIDE).unwrap().0)
+}
+
+#[test]
+fn each_step_of_a_search_loads_few_indexes() {
+    for subjects in [&["w.250"][..], &["*.250"], &["w.250", "absent"]] {
+        let ((disk, mut store), mut steps) = (wide_store(), 0);
+        let mut filter = Filter::new(subjects.iter().map(|subject| subject.as_bytes()));
+        let found = loop {
+            let before = disk.cache.loads();
+            let result = store.next_in_steps(&mut filter, 751);
+            assert!(disk.cache.loads() - before <= 4);
+            match result {
+                Ok(found) => break found,
+                Err(Unfinished) => steps += 1,
+            }
+        };
+        assert_eq!((found, steps), (Some(39_250), 9), "{subjects:?}");
+        assert_eq!(store.next_in_steps(&mut filter, 200), Ok(Some(250)));
+    }
+}
+
+#[test]
+fn count_in_steps_follows_the_changes_between_them() {
+    for subject in ["w.007", "*.007"] {
+        let ((disk, mut store), mut filter) = (wide_store(), filter(subject));
+        let mut steps = 0;
+        while !store.prepare_count(&mut filter, 1500) {
+            steps += 1;
+            assert_eq!(disk.cache.loads(), 4 * steps);
+        }
+        // One message in a block that has been counted, and one new message.
+        assert!(steps == 9 && store.remove(20_007).is_some());
+        store.append(i64::MAX, b"w.007", b"", b"12345");
+        let before = disk.cache.loads();
+        assert_eq!(store.count(&mut filter, 1500), (1500..=WIDE_MESSAGES).filter(|seq| seq % 1000 == 7).count() as u64);
+        assert!(disk.cache.loads() - before <= 2, "{subject}");
+    }
+}
+
+#[test]
+fn blocks_that_lose_most_messages_can_still_be_evicted() {
+    let (disk, mut store) = wide_store();
+    let is_kept = |seq: &u64| seq.is_multiple_of(7);
+    (1..=WIDE_MESSAGES).filter(|seq| !is_kept(seq)).for_each(|seq| assert!(store.remove(seq).is_some()));
+    for is_compacted in [false, true] {
+        for _ in 0..if is_compacted { 20 } else { 0 } {
+            store.checkpoint(b"").unwrap();
+        }
+        (0..2).for_each(|_| store.evict_indexes());
+        let loaded: usize = store.segments.iter().filter(|one| !one.is_evicted()).map(|one| one.live as usize).sum();
+        assert!(loaded < 1000, "{loaded} messages have their index in memory");
+        assert_eq!(store.check_invariants(), Ok(()));
+    }
+    assert!(store.segments.len() < 20);
+    drop(store);
+    // The compacted blocks have gaps, which a rebuilt index must have too.
+    let (mut disk, files) = (disk.clone(), disk.list().unwrap());
+    let indexes = files.into_iter().map(|(name, _)| name).filter(|name| matches!(name, FileName::Index(_)));
+    indexes.step_by(2).for_each(|name| disk.remove(name).unwrap());
+    let (mut store, _) = Store::open(disk, WIDE).unwrap();
+    assert_eq!(matching(&mut store, "w.*"), (1..=WIDE_MESSAGES).filter(is_kept).collect::<Vec<_>>());
+    for seq in (1..=WIDE_MESSAGES).filter(is_kept) {
+        assert_eq!(store.message(seq).unwrap().unwrap().subject, wide_subject(seq).as_bytes());
+        assert_eq!(store.seq_at(seq as i64 - 6), Ok(Some(seq)));
+    }
 }
