@@ -255,6 +255,16 @@ tests:
             exp_annotations: {summary: "n1:8222 is disconnected from its hub.", runbook: "docs/runbook.md#hubunreachable"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_certificate_rejected{instance="n1:8222"}', values: 0x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetCertificateRejected, eval_time: 19m}
+      - alertname: NatsfleetCertificateRejected
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "n1:8222 has rejected changed certificate files.", runbook: "docs/runbook.md#certificaterejected"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_expiry_time_seconds{instance="n1:8222", kind="certificate", name="hub.pem"}', values: 1211400x60}
     alert_rule_test:
       - {alertname: NatsfleetCredentialExpiring, eval_time: 19m}

@@ -174,6 +174,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is disconnected from its hub."
           runbook: docs/runbook.md#hubunreachable
+      - alert: NatsfleetCertificateRejected
+        expr: natsfleet_certificate_rejected == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has rejected changed certificate files."
+          runbook: docs/runbook.md#certificaterejected
       - alert: NatsfleetCredentialExpiring
         expr: min by (kind, name) (natsfleet_expiry_time_seconds) - time() < 14 * 86400
         labels: {severity: warning}

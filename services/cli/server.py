@@ -250,6 +250,7 @@ def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invoc
     launch = LaunchConfig(
         options=options,
         reload_config=reload_config,
+        check_options=invocation.check_options,
         program=invocation.program,
         argv=tuple(redact_arguments(invocation.argv)),
         roles=invocation.select_roles(),

@@ -37,6 +37,7 @@ from services.shared.engine.messages import REQUEST_TAG, Message, Subscription
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.process.control import (
     AccountLookupDone,
+    CertificateStatus,
     ControlChannel,
     Finished,
     LameDuck,
@@ -211,7 +212,7 @@ class JetStreamService:
             case ReloadOutcome():
                 if self._resolver is not None:
                     self._resolver.on_reload_result(command)
-            case StreamsReady() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
+            case StreamsReady() | CertificateStatus() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

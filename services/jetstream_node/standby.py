@@ -9,6 +9,7 @@ import trio
 from services.shared.config.options.node import Options
 from services.shared.process.control import (
     AccountLookupDone,
+    CertificateStatus,
     ControlChannel,
     Finished,
     LameDuck,
@@ -36,7 +37,14 @@ async def run_standby(channel: ControlChannel, options: Options, problem: str) -
                     channel.send(Finished())
                 case Reload():
                     channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
-                case ReloadOutcome() | StreamsReady() | ReleaseSessions() | LookupAccount() | AccountLookupDone():
+                case (
+                    ReloadOutcome()
+                    | StreamsReady()
+                    | CertificateStatus()
+                    | ReleaseSessions()
+                    | LookupAccount()
+                    | AccountLookupDone()
+                ):
                     return
                 case _:
                     assert_never(command)

@@ -25,6 +25,7 @@ from services.shared.files.jwt_store import decode_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.control import (
     AccountLookupDone,
+    CertificateStatus,
     ControlChannel,
     Failed,
     Finished,
@@ -214,7 +215,7 @@ class Resolver:
                 self._activator.on_outcome(command)
             case LookupAccount():
                 self._nursery.start_soon(self._look_up, command.account)
-            case StreamsReady() | ReleaseSessions() | AccountLookupDone():
+            case StreamsReady() | CertificateStatus() | ReleaseSessions() | AccountLookupDone():
                 return
             case _:
                 assert_never(command)

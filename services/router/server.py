@@ -30,6 +30,7 @@ from services.shared.cluster.advertised import AdvertisedCluster, configured_clu
 from services.shared.config.options.node import Options
 from services.shared.process.control import (
     AccountLookupDone,
+    CertificateStatus,
     ControlChannel,
     Failed,
     Finished,
@@ -263,13 +264,15 @@ class Router:
                     self.reload(command.options, loaded_ns=command.loaded_at_ns)
                 else:
                     self._change_accounts(command.changes, loaded_ns=command.loaded_at_ns)
-                file_read_ns = None if command.only_accounts else command.loaded_at_ns
+                file_read_ns = None if command.only_accounts or command.only_certificates else command.loaded_at_ns
                 self._roles.on_reload(self._config.options, file_read_ns=file_read_ns)
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
                 self._system.on_reload_outcome(command)
                 if self._roles.resolver is not None:
                     self._roles.resolver.on_reload_result(command)
+            case CertificateStatus():
+                self._system.certificate_error = command.error
             case StreamsReady():
                 self._streams_ready.set()
             case AccountLookupDone():

@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
@@ -50,6 +50,7 @@ class LaunchConfig(Struct, frozen=True, kw_only=True):
 
     options: Options
     reload_config: ReloadFunction
+    check_options: Callable[[Options], None] = lambda options: None
     program: str = SERVER_PROGRAM
     argv: tuple[str, ...] = ()
     roles: tuple[RoleSpec, ...] = ROLES
@@ -102,7 +103,7 @@ def run_node(launch: LaunchConfig) -> int:
         running=running,
         log=log,
         status_files=status_files,
-        reloader=Reloader(options, log, launch.reload_config),
+        reloader=Reloader(options, log, launch.reload_config, launch.check_options),
     )
     _log_start(log, options, identity=identity)
     for level, text in monitor_lines(node.plan, addresses=node.addresses):

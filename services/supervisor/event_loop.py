@@ -316,6 +316,7 @@ class SupervisorLoop:
         self._status_files.mark_ready(
             name, pid=process.pid, ports={**ports, **record.ports}, since=_now(), problem=record.problem
         )
+        self._reloads.on_role_ready(process)
         if process.incarnation > 0:
             self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
         if JETSTREAM in process.spec.needs:

@@ -16,6 +16,7 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
         ("routes_unreachable", "Configured routes without a connection.", len(report.unreachable_routes)),
         ("leafnode_remotes", "Configured leafnode remotes.", report.leaf_remotes),
         ("leafnode_remotes_connected", "Connected leafnode remotes.", report.leaf_remotes_connected),
+        ("certificate_rejected", "1 while changed certificate files cannot be used.", bool(report.certificate_error)),
     ):
         yield build_metric("gauge", f"natsfleet_{name}", help_text, [(NO_LABELS, value)])
     failures = [(NO_LABELS, report.login_failures.total)]

@@ -184,6 +184,9 @@ class _Checks:
         if router.leaf_remotes_connected < router.leaf_remotes:
             cause = f"{router.leaf_remotes_connected} of its {router.leaf_remotes} leafnode remotes are connected."
             yield self._problem("HubUnreachable", f"{name} cannot reach its hub", cause, server=name)
+        if router.certificate_error:
+            title = f"{name} has rejected changed certificate files"
+            yield self._problem("CertificateRejected", title, f"{router.certificate_error}.", server=name)
         if (logins := router.login_failures).recent >= LOGIN_FAILURES_MIN:
             cause = f"{name} refused {logins.recent:,} logins in the last five minutes, most recently from {logins.last_ip}."
             yield self._problem("LoginsFailing", f"Logins are failing on {name}", cause, logins.since_s, server=name)

@@ -33,6 +33,9 @@ KINDS: Final[Mapping[str, Kind]] = {
     "HubUnreachable": Kind("warning", "Check the link to the hub. This node's log has the last error."),
     "SourceSilent": Kind("warning", "Check that the origin stream exists and that its site is connected."),
     "RouteDown": Kind("warning", "Check the other node, its address, and the credentials of the route."),
+    "CertificateRejected": Kind(
+        "warning", "Correct the files. The node keeps using the previous ones until it restarts."
+    ),
     "CredentialExpiring": Kind("warning", "Renew it, and reload the configuration."),
     "LoginsFailing": Kind("warning", "Find the client at that address, and correct its credentials or block it."),
     "MessagesRepaired": Kind("warning", "Check the node's disk. No message was lost."),

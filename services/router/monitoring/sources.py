@@ -57,6 +57,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     failures: RecentFailures = field(default_factory=RecentFailures)
     jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict
+    certificate_error: Callable[[], str] = str
     cluster_of: Callable[[str], str] = lambda server_id: ""
     unreachable_routes: Callable[[], list[str]] = list
     ocsp_cache: Callable[[], Mapping[str, object]] = dict

@@ -92,7 +92,7 @@ def compile_ocsp(options: Options, *, is_first_router: bool = True) -> OcspSetti
         if block.kind == "Leafnode" or (block.kind != "Client" and not is_first_router):
             continue
         for files in block.tls.certificates:
-            leaf, *intermediates = load_chain(files.cert_file)
+            leaf, *intermediates = load_chain(block.tls, files.cert_file)
             is_demanded = _must_staple(leaf)
             if ocsp.mode == "never" and is_demanded:
                 warnings.append(f"Certificate at '{files.cert_file}' has MustStaple but OCSP is disabled")

@@ -114,6 +114,7 @@ class SystemService:
         self.ring = ClosedRing(plan.options.max_closed_clients)
         self.failures = RecentFailures()
         self._internal_errors = InternalErrorCounts(plan)
+        self.certificate_error = ""
         self._jetstream_stats = b"{}"
         self._has_jetstream = (
             plan.options.jetstream is not None and connect_handler.config.directory.system_account is not None
@@ -474,6 +475,7 @@ class SystemService:
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             internal_errors=self._internal_errors.by_role,
+            certificate_error=lambda: self.certificate_error,
             jetstream_stats=lambda: parse_jetstream_summary(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
         )

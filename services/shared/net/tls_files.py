@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
 from services.shared.config.errors import describe_os_error
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.pem import PemBlock, PemError, parse_certificates, parse_chain, parse_key
-
-_Parsed = TypeVar("_Parsed")
 
 _SYSTEM_BUNDLES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -43,32 +40,37 @@ def load_pairs(options: TlsOptions) -> list[CertificatePair]:
     pairs: list[CertificatePair] = []
     for number, files in enumerate(options.certificates, start=1):
         try:
-            pairs.append(CertificatePair(chain=load_chain(files.cert_file), key_block=_load(files.key_file, parse_key)))
+            chain = load_chain(options, files.cert_file)
+            pairs.append(CertificatePair(chain=chain, key_block=parse_key(read_file(options, files.key_file))))
         except PemError as error:
             which = f" {number}/{len(options.certificates)}" if options.certificates_listed else ""
             raise PemError(f"error parsing X509 certificate/key pair{which}: {error}") from None
     return pairs
 
 
-def load_chain(cert_file: str) -> list[bytes]:
+def load_chain(options: TlsOptions, cert_file: str) -> list[bytes]:
     """Return the DER certificates of a file, leaf first. Raise PemError if it is unreadable or has none."""
-    return _load(cert_file, parse_chain)
+    return parse_chain(read_file(options, cert_file))
 
 
 def load_roots(options: TlsOptions) -> list[bytes]:
     """Return the DER certificates of `ca_file`, or else the system's, which may be none. May raise PemError."""
     if path := options.ca_file or os.environ.get("SSL_CERT_FILE"):
-        return _load(path, parse_certificates)
+        return parse_certificates(read_file(options, path))
     for path in _SYSTEM_BUNDLES:
         with suppress(PemError):
-            if roots := _load(path, parse_certificates):
+            if roots := parse_certificates(read_file(options, path)):
                 return roots
     return []
 
 
-def _load(path: str, parse: Callable[[bytes], _Parsed]) -> _Parsed:
+def read_file(options: TlsOptions, path: str) -> bytes:
+    """Return a file as the configuration has loaded it, or else from the disk. Raise PemError if it is unreadable."""
+    for loaded in options.files:
+        if loaded.path == path:
+            return loaded.content
     try:
         with open(path, "rb") as file:
-            return parse(file.read())
+            return file.read()
     except OSError as error:
         raise PemError(describe_os_error(error, path)) from None

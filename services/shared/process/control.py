@@ -66,6 +66,8 @@ class Reload(Struct, frozen=True, kw_only=True):
     options: Options
     loaded_at_ns: int
     changes: AccountChanges | None = None
+    only_certificates: bool = False
+    """The configuration file has not been read again."""
 
     @property
     def only_accounts(self) -> bool:
@@ -88,6 +90,12 @@ class ReloadOutcome(Struct, frozen=True, kw_only=True):
 
 class StreamsReady(Struct, frozen=True, kw_only=True):
     """Supervisor to router: the jetstream_node is ready."""
+
+
+class CertificateStatus(Struct, frozen=True, kw_only=True):
+    """Supervisor to router: why changed certificate files are not in use, or nothing once they are."""
+
+    error: str
 
 
 class Ready(Struct, frozen=True, kw_only=True):
@@ -178,6 +186,7 @@ ToRole = (
     | ChangeAccounts
     | ReloadOutcome
     | StreamsReady
+    | CertificateStatus
     | LookupAccount
     | AccountLookupDone
 )

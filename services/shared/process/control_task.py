@@ -9,6 +9,7 @@ import trio
 from services.shared.config.options.node import Options
 from services.shared.process.control import (
     AccountLookupDone,
+    CertificateStatus,
     ChangeAccounts,
     ChannelClosedError,
     ControlChannel,
@@ -23,7 +24,15 @@ from services.shared.process.control import (
 )
 
 SupervisorCommand = (
-    Stop | LameDuck | ReleaseSessions | Reload | ReloadOutcome | StreamsReady | LookupAccount | AccountLookupDone
+    Stop
+    | LameDuck
+    | ReleaseSessions
+    | Reload
+    | ReloadOutcome
+    | StreamsReady
+    | CertificateStatus
+    | LookupAccount
+    | AccountLookupDone
 )
 
 
@@ -91,6 +100,7 @@ async def _read_commands(
                     | ReleaseSessions()
                     | ReloadOutcome()
                     | StreamsReady()
+                    | CertificateStatus()
                     | LookupAccount()
                     | AccountLookupDone()
                 ):

@@ -60,6 +60,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """Counts by role since the router started. Earlier releases send none."""
     login_failures: LoginFailures = LoginFailures()
     departed_leafnodes: list[DepartedLeafnode] = []
+    certificate_error: str = ""
+    """Why changed certificate files are not in use."""
 
 
 class Histogram(msgspec.Struct, frozen=True):

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
-from services.shared.process.control import ApplyJwts, ChangeAccounts, Reload, ReloadOutcome
+from services.shared.process.control import ApplyJwts, CertificateStatus, ChangeAccounts, Reload, ReloadOutcome
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.process.role_process import RoleProcess
 from services.supervisor.reload.pending import PendingReload, Requester
 from services.supervisor.reload.reloader import Reloader
 from services.supervisor.reload.result import ReloadError, ReloadResult
 from services.supervisor.status.files import StatusFiles
+
+if TYPE_CHECKING:
+    from services.supervisor.reload.certificates import CertificateWatch
 
 
 class ReloadCoordinator:
@@ -34,6 +38,8 @@ class ReloadCoordinator:
         self._wall_ns = wall_ns
         self._monotonic_ns = monotonic_ns
         self._pending: PendingReload | None = None
+        self._certificates: CertificateWatch | None = None
+        self._certificate_error = ""
 
     @property
     def options(self) -> Options:
@@ -62,19 +68,48 @@ class ReloadCoordinator:
         if self._pending is not None:
             self._pending.on_applied(role, loaded_at_ns=loaded_at_ns)
 
+    def on_role_ready(self, process: RoleProcess) -> None:
+        """Tell a router whether certificate files have been rejected."""
+        if process.spec.number and self._certificate_error:
+            process.send(CertificateStatus(error=self._certificate_error))
+
     def on_role_exit(self, role: str) -> None:
         if self._pending is not None:
             self._pending.on_role_exit(role)
 
     def next_deadline_ns(self) -> int | None:
-        return None if self._pending is None else self._pending.deadline_ns
+        if self._pending is not None:
+            return self._pending.deadline_ns
+        return None if self._certificates is None else self._certificates.due_ns
 
     def poll(self, now_ns: int) -> None:
-        """Complete the pending reload if every role has applied it or its deadline has passed."""
+        """Complete the pending reload if every role has applied it or its deadline has passed. Watch the certificates."""
         if self._pending is not None and self._pending.is_complete(now_ns=now_ns):
             self._complete(self._pending)
+        if not self.options.fleet.reload_certificates:
+            self._certificates = None
+            self._report_certificates("")
+            return
+        watch = self._certificates = self._certificates or self._reloader.watch_certificates()
+        if now_ns >= watch.due_ns:
+            if renewed := watch.poll(self.options, now_ns=now_ns, wall_ns=self._wall_ns()):
+                self._reloader.replace_options(renewed.options)
+                self._broadcast(renewed, None, only_certificates=True)
+            self._report_certificates(watch.error)
 
-    def _broadcast(self, reloaded: ReloadResult, requester: Requester | None) -> None:
+    def _report_certificates(self, error: str) -> None:
+        if error == self._certificate_error:
+            return
+        self._certificate_error = error
+        if error:
+            self._log.write("ERR", f"Failed to reload TLS files, keeping the current ones: {error}")
+        for process in self._running.values():
+            if process.spec.number:
+                process.send(CertificateStatus(error=error))
+
+    def _broadcast(
+        self, reloaded: ReloadResult, requester: Requester | None, *, only_certificates: bool = False
+    ) -> None:
         if self._pending is not None:
             self._complete(self._pending)  # Log the previous reload's completion first.
         for warning in reloaded.warnings:
@@ -95,7 +130,9 @@ class ReloadCoordinator:
         )
         for process in self._running.values():
             if reloaded.changes is None:
-                process.send(Reload(options=reloaded.options, loaded_at_ns=loaded_at_ns))
+                process.send(
+                    Reload(options=reloaded.options, loaded_at_ns=loaded_at_ns, only_certificates=only_certificates)
+                )
             else:
                 process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=loaded_at_ns))
 

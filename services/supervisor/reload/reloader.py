@@ -6,7 +6,7 @@ configuration in effect.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
@@ -17,14 +17,21 @@ from services.supervisor.reload.result import ReloadError, ReloadFunction, Reloa
 if TYPE_CHECKING:
     from services.shared.config.jwt.loaded_accounts import LoadedAccounts
     from services.shared.config.options.accounts import AccountOptions
+    from services.supervisor.reload.certificates import CertificateWatch
 
 
 class Reloader:
-    """Holds the current options. `reload_config` rereads the configuration and compares it with them."""
+    """Holds the current options. `reload_config` rereads the configuration and compares it with them.
 
-    __slots__ = ("_accounts", "_log", "_reload_config", "options")
+    `check_options` raises ConfigError if a role would not start with some options.
+    """
 
-    def __init__(self, options: Options, log: LogWriter, reload_config: ReloadFunction) -> None:
+    __slots__ = ("_accounts", "_check_options", "_log", "_reload_config", "options")
+
+    def __init__(
+        self, options: Options, log: LogWriter, reload_config: ReloadFunction, check_options: Callable[[Options], None]
+    ) -> None:
+        self._check_options = check_options
         self.options = options
         self._accounts: LoadedAccounts | None = None
         self._log = log
@@ -38,8 +45,19 @@ class Reloader:
                 self._log.reconfigure(reloaded.options.log)
             except LogTargetError as error:
                 raise ReloadError(str(error)) from error
-        self.options, self._accounts = reloaded.options, None
+        self.replace_options(reloaded.options)
         return reloaded
+
+    def replace_options(self, options: Options) -> None:
+        self.options, self._accounts = options, None
+
+    def watch_certificates(self) -> CertificateWatch:
+        """Start watching the files of the `tls` blocks."""
+        from pathlib import Path  # Imported lazily, like the watch: only needed with `reload_certificates`.
+
+        from services.supervisor.reload.certificates import CertificateWatch
+
+        return CertificateWatch(read_file=lambda path: Path(path).read_bytes(), check_options=self._check_options)
 
     def update_accounts(self, tokens: Mapping[str, str], parsed: Iterable[AccountOptions] = ()) -> ReloadResult:
         """Apply account JWTs, keyed by account name. An empty JWT removes the account."""

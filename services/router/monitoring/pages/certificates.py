@@ -52,7 +52,7 @@ def _read_expiry(tls: TlsOptions) -> int | None:
     if not tls.certificates:
         return None
     try:
-        leaf = load_der_x509_certificate(load_chain(tls.certificates[0].cert_file)[0])
+        leaf = load_der_x509_certificate(load_chain(tls, tls.certificates[0].cert_file)[0])
     except ValueError:
         return None
     return int(leaf.not_valid_after_utc.timestamp()) * 1_000_000_000

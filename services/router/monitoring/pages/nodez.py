@@ -11,9 +11,11 @@ import msgspec
 from services.router.connections.recent_failures import sum_login_failures
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.node import Options
+from services.shared.config.tls_blocks import list_tls_blocks
 from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
+from services.shared.net.tls_files import read_file
 from services.shared.process.node_usage import node_usage
 from services.shared.system.reports import Expiry, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
@@ -59,6 +61,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         leaf_remotes=sum(not remote.disabled for remote in remotes),
         leaf_remotes_connected=sum(leaf.solicited for leaf in sources.leafnodes()),
         internal_errors=sources.internal_errors(),
+        certificate_error=sources.certificate_error(),
         login_failures=sum_login_failures(logins),
         departed_leafnodes=[
             each for each in sources.failures.departed(now_s) if (each.name, each.account) not in connected
@@ -80,17 +83,14 @@ def file_expiries(options: Options) -> Iterator[Expiry]:
             token = extract_jwt(decode_trimmed_lines(Path(path).expanduser().read_bytes()))
             if expires_s := verify_jwt(token, "user").expires_s:
                 yield Expiry("leafnode_jwt", path, expires_s)
-    blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, options.mqtt, *remotes)
-    for tls in (block.tls for block in blocks if block is not None and block.tls is not None):
+    for tls in list_tls_blocks(options):
         from cryptography.x509 import load_pem_x509_certificates  # Lazy import: large library.
 
         for path in {tls.ca_file, *(pair.cert_file for pair in tls.certificates)} - {""}:
             with suppress(OSError, ValueError):
                 not_after = [
                     certificate.not_valid_after_utc
-                    for certificate in load_pem_x509_certificates(
-                        decode_trimmed_lines(Path(path).read_bytes()).encode()
-                    )
+                    for certificate in load_pem_x509_certificates(decode_trimmed_lines(read_file(tls, path)).encode())
                 ]
                 # A chain expires with its earliest certificate, a CA bundle with its latest.
                 yield Expiry("certificate", path, (max if path == tls.ca_file else min)(not_after).timestamp())

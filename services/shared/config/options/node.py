@@ -103,6 +103,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Like `authorization { token }`, which cannot be combined with a user of the system account."""
     auto_finalize: bool = False
     """Switch to the newest stored format as soon as all nodes can read it."""
+    reload_certificates: bool = False
+    """Apply the files of the `tls` blocks when they change."""
     monitor_hub: bool = False
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
     console: ConsoleOptions = ConsoleOptions()

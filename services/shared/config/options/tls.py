@@ -14,6 +14,16 @@ class TlsCertificate(Struct, frozen=True, kw_only=True):
     key_file: str
 
 
+class TlsFile(Struct, frozen=True):
+    """The content of a certificate, key or CA file."""
+
+    path: str
+    content: bytes
+
+    def __repr__(self) -> str:
+        return f"TlsFile({self.path!r})"  # The content may be a private key.
+
+
 class OcspOptions(Struct, frozen=True, kw_only=True):
     """The `ocsp` block, for stapling. `mode` is auto, must, always or never. `urls` override a certificate's own."""
 
@@ -66,5 +76,5 @@ class TlsOptions(Struct, frozen=True, kw_only=True):
     connection_rate_limit: int = 0
     handshake_first_delay_ns: int | None = None
     ocsp_peer: OcspPeerOptions | None = None
-    files_digest: str = ""
-    """Digest of the referenced files, so that a reload detects renewed certificates."""
+    files: tuple[TlsFile, ...] = ()
+    """The referenced files as they were checked. A role uses these, so it can restart while those on disk are bad."""

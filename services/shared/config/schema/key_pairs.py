@@ -1,17 +1,19 @@
 """Checks that a certificate matches its private key, without loading a TLS library.
 
 Bad files are reported with their line in the configuration and nats-server's messages, so this module parses just enough
-DER to compare public keys. Key strength, trust, validity dates and signatures are left to the TLS library. A private
+DER to compare public keys. Key strength, trust and signatures are left to the TLS library. A private
 key that omits or compresses its public key (some EC keys) is assumed to match.
 """
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from services.shared.config.pem import PemError, parse_certificates, parse_chain, parse_key
 
 _SEQUENCE: Final = 0x30
+_UTC_TIME: Final = 0x17
 _INTEGER: Final = 0x02
 _BIT_STRING: Final = 0x03
 _OCTET_STRING: Final = 0x04
@@ -19,6 +21,8 @@ _OBJECT_ID: Final = 0x06
 _CONTEXT_0: Final = 0xA0
 _CONTEXT_1: Final = 0xA1
 
+_FIELDS: Final = ("signature", "issuer", "validity", "subject", "key")
+"""What follows the serial number of a certificate."""
 _ALGORITHMS: Final = {
     bytes.fromhex("2a864886f70d010101"): "RSA",
     bytes.fromhex("2a8648ce3d0201"): "EC",
@@ -49,6 +53,20 @@ def check_key_pair(*, certificate_pem: bytes, key_pem: bytes) -> None:
         raise KeyPairError("tls: private key type does not match public key type")
     if private.material is not None and private.material != public_keys[0].material:
         raise KeyPairError("tls: private key does not match public key")
+
+
+def check_validity(certificate_pem: bytes, *, now_s: int) -> None:
+    """Raise KeyPairError if the first certificate of a well-formed chain has expired or is not valid yet."""
+    try:
+        validity = _certificate_field(parse_chain(certificate_pem)[0], "validity")
+        not_before, offset = _read_time(validity, 0)
+        not_after, _ = _read_time(validity, offset)
+    except (_DerError, ValueError):
+        raise KeyPairError("x509: malformed validity") from None
+    if now_s > not_after.timestamp():
+        raise KeyPairError(f"the certificate expired at {not_after:%Y-%m-%dT%H:%M:%SZ}")
+    if now_s < not_before.timestamp():
+        raise KeyPairError(f"the certificate is not valid before {not_before:%Y-%m-%dT%H:%M:%SZ}")
 
 
 def contains_certificate(pem: bytes) -> bool:
@@ -97,16 +115,26 @@ def _algorithm_of(identifier: bytes) -> str:
     return _ALGORITHMS.get(oid, oid.hex())
 
 
+def _read_time(data: bytes, offset: int) -> tuple[datetime, int]:
+    """Return the time at `offset`, and its end offset. Two-digit years are those from 1950 to 2049."""
+    tag, text, end = _read(data, offset)
+    century = "" if tag != _UTC_TIME else "19" if text >= b"50" else "20"
+    return datetime.strptime(century + text.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC), end
+
+
+def _certificate_field(der: bytes, name: str) -> bytes:
+    certificate, _ = _expect(der, 0, _SEQUENCE)
+    body, _ = _expect(certificate, 0, _SEQUENCE)
+    tag, _, end = _read(body, 0)
+    content, offset = _expect(body, end if tag == _CONTEXT_0 else 0, _INTEGER)
+    for _ in range(_FIELDS.index(name) + 1):
+        content, offset = _expect(body, offset, _SEQUENCE)
+    return content
+
+
 def _certificate_public_key(der: bytes) -> _PublicKey:
     try:
-        certificate, _ = _expect(der, 0, _SEQUENCE)
-        body, _ = _expect(certificate, 0, _SEQUENCE)
-        tag, _, end = _read(body, 0)
-        offset = end if tag == _CONTEXT_0 else 0
-        _, offset = _expect(body, offset, _INTEGER)
-        for _ in ("signature", "issuer", "validity", "subject"):
-            _, offset = _expect(body, offset, _SEQUENCE)
-        key_info, _ = _expect(body, offset, _SEQUENCE)
+        key_info = _certificate_field(der, "key")
         identifier, offset = _expect(key_info, 0, _SEQUENCE)
         bits, _ = _expect(key_info, offset, _BIT_STRING)
         algorithm, material = _algorithm_of(identifier), bits[1:]

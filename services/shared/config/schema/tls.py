@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.tls import TlsCertificate, TlsOptions
+from services.shared.config.options.tls import TlsCertificate, TlsFile, TlsOptions
 from services.shared.config.pem import PemError
 from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
 from services.shared.config.schema.ocsp import parse_ocsp_peer
@@ -121,8 +121,8 @@ def _build(fields: Fields) -> tuple[TlsOptions, str | None]:
 
 
 def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
-    """Check the referenced files and return `options` with their digest. Raise TlsFileError on failure."""
-    contents: list[bytes] = []
+    """Check the referenced files and return `options` with their contents. Raise TlsFileError on failure."""
+    files: list[TlsFile] = []
     count = len(options.certificates)
     for number, pair in enumerate(options.certificates, start=1):
         try:
@@ -131,7 +131,7 @@ def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
         except (TlsFileError, KeyPairError) as error:
             which = f" {number}/{count}" if options.certificates_listed else ""
             raise TlsFileError(f"error parsing X509 certificate/key pair{which}: {error}") from None
-        contents += (certificate, key)
+        files += (TlsFile(pair.cert_file, certificate), TlsFile(pair.key_file, key))
     if options.ca_file:
         bundle = _read(options.ca_file, read_file)
         try:
@@ -139,8 +139,8 @@ def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
                 raise TlsFileError("failed to parse root ca certificate")
         except PemError as error:
             raise TlsFileError(f"failed to parse root ca certificate: {error}") from None
-        contents.append(bundle)
-    return replace(options, files_digest=_digest(contents))
+        files.append(TlsFile(options.ca_file, bundle))
+    return replace(options, files=tuple(files))
 
 
 def _read(path: str, read_file: ReadFile) -> bytes:
@@ -148,12 +148,6 @@ def _read(path: str, read_file: ReadFile) -> bytes:
         return read_file(path)
     except OSError as error:
         raise TlsFileError(describe_os_error(error, path)) from None
-
-
-def _digest(contents: list[bytes]) -> str:
-    from hashlib import sha256  # Imported lazily because it loads OpenSSL.
-
-    return sha256(b"".join(sha256(content).digest() for content in contents)).hexdigest() if contents else ""
 
 
 # Converters.

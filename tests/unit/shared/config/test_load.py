@@ -49,7 +49,7 @@ class TestTlsFlags:
         assert options.tls is not None and options.tls_from_flags
         assert options.tls.certificates == (TlsCertificate(cert_file="ec.crt", key_file="ec.key"),)
         assert (options.tls.ca_file, options.tls.verify) == ("ec2.crt", True)
-        assert options.tls.files_digest
+        assert options.tls.files
 
     def test_tls_can_be_switched_off(self) -> None:
         options = load("tls {cert_file: ec.crt, key_file: ec.key}", flags=_flags(tls=False), files=tls_files()).options

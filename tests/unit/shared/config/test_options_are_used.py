@@ -51,7 +51,6 @@ USED_DURING_LOAD = {
     "ServiceExport.revocations": "as above",
     "LeafnodesOptions.dial_timeout_ns": "filled into the remotes that have none of their own",
     "AuthorizationOptions.permissions": "filled into the users that have none of their own",
-    "TlsOptions.files_digest": "detects renewed certificates on reload",
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
     "Options.tls_from_flags": "refuses a reload",
 }

@@ -11,7 +11,7 @@ from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.options.node import FleetOptions, Options
 from services.shared.config.options.operators import OperatorOptions
-from services.shared.config.options.tls import TlsOptions
+from services.shared.config.options.tls import TlsFile, TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
 from tests.kit.config_files import options
@@ -90,8 +90,14 @@ def test_fleet_data_dir_cannot_change() -> None:
 
 
 def test_renewed_certificates_are_reloaded() -> None:
-    old = Options(tls=TlsOptions(files_digest="a"), websocket=WebsocketOptions(tls=TlsOptions(files_digest="a")))
-    new = Options(tls=TlsOptions(files_digest="b"), websocket=WebsocketOptions(tls=TlsOptions(files_digest="b")))
+    old = Options(
+        tls=TlsOptions(files=(TlsFile("a.pem", b"a"),)),
+        websocket=WebsocketOptions(tls=TlsOptions(files=(TlsFile("a.pem", b"a"),))),
+    )
+    new = Options(
+        tls=TlsOptions(files=(TlsFile("a.pem", b"b"),)),
+        websocket=WebsocketOptions(tls=TlsOptions(files=(TlsFile("a.pem", b"b"),))),
+    )
     outcome = _accepted(old, new)
     assert "Reloaded: tls = enabled" in outcome.lines
     assert outcome.changed == {"tls", "websocket"}
@@ -154,12 +160,14 @@ def test_cluster_log_lines_omit_credentials() -> None:
 
 
 def test_other_cluster_options_can_change() -> None:
-    old = Options(cluster=ClusterOptions(name="C", port=6222, tls=TlsOptions(files_digest="a"), accounts=("X",)))
+    old = Options(
+        cluster=ClusterOptions(name="C", port=6222, tls=TlsOptions(files=(TlsFile("a.pem", b"a"),)), accounts=("X",))
+    )
     assert old.cluster is not None
     for new in (
         replace(old.cluster, pool_size=-1),
         replace(old.cluster, accounts=("X", "$G")),
-        replace(old.cluster, tls=TlsOptions(files_digest="b")),
+        replace(old.cluster, tls=TlsOptions(files=(TlsFile("a.pem", b"b"),))),
         replace(old.cluster, tls=None),
         replace(old.cluster, compression=CompressionOptions(mode="off")),
         replace(old.cluster, name="D"),

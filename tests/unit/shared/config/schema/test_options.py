@@ -221,7 +221,7 @@ class TestTls:
             "curve_preferences: [X25519]}"
         ).tls
         assert tls is not None
-        assert replace(tls, files_digest="") == replace(
+        assert replace(tls, files=()) == replace(
             type(tls)(),
             certificates=(TlsCertificate(cert_file="ec.crt", key_file="ec.key"),),
             ca_file="ec.crt",
@@ -263,17 +263,18 @@ class TestTls:
         tls = _with_tls(f"tls {{handshake_first: {written}}}").tls
         assert tls is not None and tls.handshake_first_delay_ns == delay_ns
 
-    def test_files_digest_depends_on_content(self) -> None:
+    def test_options_differ_by_the_content_of_their_files_and_do_not_print_it(self) -> None:
         text = "tls {cert_file: a.crt, key_file: a.key}"
         generated = tls_files()
 
-        def digest(name: str) -> str:
+        def loaded(name: str):
             files = {"a.crt": generated[f"{name}.crt"], "a.key": generated[f"{name}.key"]}
             tls = load(text, files=files).options.tls
             assert tls is not None
-            return tls.files_digest
+            return tls
 
-        assert digest("ec") == digest("ec") != digest("ec2")
+        assert loaded("ec") == loaded("ec") != loaded("ec2")
+        assert "PRIVATE KEY" not in repr(loaded("ec"))
 
 
 def test_websocket_block() -> None:

@@ -1,0 +1,51 @@
+"""Finds and replaces the `tls` blocks of a configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from services.shared.config.options.node import Options
+from services.shared.config.options.tls import TlsOptions
+
+
+def map_tls_blocks(options: Options, change: Callable[[TlsOptions], TlsOptions]) -> Options:
+    """Return the options with each `tls` block replaced by the result of `change`."""
+
+    def changed(tls: TlsOptions | None) -> TlsOptions | None:
+        return tls and change(tls)
+
+    cluster, gateway, leafnodes = options.cluster, options.gateway, options.leafnodes
+    websocket, mqtt, account_server = options.websocket, options.mqtt, options.fleet.account_server
+    if gateway is not None:
+        gateways = tuple(replace(remote, tls=changed(remote.tls)) for remote in gateway.gateways)
+        gateway = replace(gateway, tls=changed(gateway.tls), gateways=gateways)
+    if leafnodes is not None:
+        remotes = tuple(replace(remote, tls=changed(remote.tls)) for remote in leafnodes.remotes)
+        leafnodes = replace(leafnodes, tls=changed(leafnodes.tls), remotes=remotes)
+    if account_server is not None:
+        account_server = replace(account_server, tls=changed(account_server.tls))
+    return replace(
+        options,
+        tls=changed(options.tls),
+        cluster=cluster and replace(cluster, tls=changed(cluster.tls)),
+        gateway=gateway,
+        leafnodes=leafnodes,
+        websocket=websocket and replace(websocket, tls=changed(websocket.tls)),
+        mqtt=mqtt and replace(mqtt, tls=changed(mqtt.tls)),
+        operators=replace(options.operators, url_tls=changed(options.operators.url_tls)),
+        fleet=replace(options.fleet, account_server=account_server),
+    )
+
+
+def list_tls_blocks(options: Options) -> list[TlsOptions]:
+    """Return all `tls` blocks."""
+    blocks: list[TlsOptions] = []
+
+    def collect(tls: TlsOptions) -> TlsOptions:
+        blocks.append(tls)
+        return tls
+
+    map_tls_blocks(options, collect)
+    return blocks

@@ -1,0 +1,86 @@
+"""Decides when changed certificate files are applied, for `fleet { reload_certificates }`. Does no I/O.
+
+Only the files are read again, so that an unfinished edit of the configuration never takes effect with a renewal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from services.shared.config.errors import ConfigError
+from services.shared.config.options.node import Options
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.key_pairs import KeyPairError, check_validity
+from services.shared.config.schema.tls import TlsFileError, check_tls_files
+from services.shared.config.tls_blocks import list_tls_blocks, map_tls_blocks
+from services.shared.config.units import SECOND
+from services.supervisor.reload.result import ReloadError, ReloadResult
+
+INTERVAL_NS: Final = SECOND
+RETRY_NS: Final = 60 * SECOND
+"""Rejected files are checked again at this interval, because a certificate may not have been valid yet."""
+
+
+class CertificateWatch:
+    """Compares the files with the contents in use. `check_options` raises ConfigError if a role would refuse them.
+
+    Contents are compared, and not timestamps, so it does not matter how a file or a link to it was replaced.
+    """
+
+    def __init__(self, *, read_file: Callable[[str], bytes], check_options: Callable[[Options], None]) -> None:
+        self.due_ns = 0
+        self.error = ""
+        """Why the files on disk are not in use, if they were rejected."""
+        self._read_file = read_file
+        self._check_options = check_options
+        self._seen: dict[str, bytes | None] = {}
+        self._retry_ns = 0
+
+    def poll(self, options: Options, *, now_ns: int, wall_ns: int) -> ReloadResult | None:
+        """Return the options with renewed files, if there are any. Call when `due_ns` is reached."""
+        self.due_ns = now_ns + INTERVAL_NS
+        in_use = [file for tls in list_tls_blocks(options) for file in tls.files]
+        previous, self._seen = self._seen, {path: self._read(path) for path in {file.path for file in in_use}}
+        changed = sorted({file.path for file in in_use if self._seen[file.path] != file.content})
+        if not changed:
+            self.error, self._retry_ns = "", 0
+        elif self._seen != previous:
+            # A certificate and its key are written one after the other, so they must first stay the same for a while.
+            self._retry_ns = 0
+        elif now_ns >= self._retry_ns:
+            try:
+                renewed = self._renew(options, wall_ns)
+            except ReloadError as error:
+                self.error, self._retry_ns = str(error), now_ns + RETRY_NS
+                return None
+            self.error = ""
+            return ReloadResult(options=renewed, lines=(f"Reloaded TLS files: {', '.join(changed)}",))
+        return None
+
+    def _read(self, path: str) -> bytes | None:
+        try:
+            return self._read_file(path)
+        except OSError:
+            return None  # `_renew` reads it again, and reports the error
+
+    def _renew(self, options: Options, wall_ns: int) -> Options:
+        renewed = map_tls_blocks(options, lambda tls: self._renew_block(tls, wall_ns))
+        try:
+            self._check_options(renewed)
+        except ConfigError as error:
+            raise ReloadError(str(error)) from None
+        return renewed
+
+    def _renew_block(self, tls: TlsOptions, wall_ns: int) -> TlsOptions:
+        changed = ", ".join(dict.fromkeys(file.path for file in tls.files if self._seen[file.path] != file.content))
+        if not changed:
+            return tls
+        try:
+            renewed = check_tls_files(tls, read_file=self._read_file)
+            for file in set(renewed.files) - set(tls.files):
+                if any(pair.cert_file == file.path for pair in tls.certificates):
+                    check_validity(file.content, now_s=wall_ns // SECOND)
+        except (TlsFileError, KeyPairError) as error:
+            raise ReloadError(f"{changed}: {error}") from None
+        return renewed
