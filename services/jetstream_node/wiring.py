@@ -10,7 +10,7 @@ from msgspec import Struct
 from services.jetstream_node.api.handlers.backups import BackupHandlers
 from services.jetstream_node.api.handlers.cluster import ClusterHandlers
 from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
-from services.jetstream_node.api.handlers.dead_letter_check import DeadLetterCheck
+from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
 from services.jetstream_node.api.handlers.rescue import RescueHandler
 from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
@@ -263,7 +263,7 @@ def build_api(core: Core) -> Api:
             capacity=capacity,
             settings=settings,
             machine=core.meta.machine,
-            dead_letters=DeadLetterCheck(
+            metadata=MetadataCheck(
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),
         ),

@@ -8,11 +8,15 @@ import pytest
 
 from services.shared.files.atomic_write import read_checksummed
 from services.shared.telemetry.release import STORE_FORMAT_MAX
+from tests.conformance.jetstream.test_snapshots import restore, take_snapshot
 from tests.durability.format_2_state import CHECKS, PLACES
+from tests.durability.format_5_state import check_order
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
-from tests.kit.servers import ServerKind, expect_start_failure
+from tests.kit.jetstream import jetstream_client
+from tests.kit.key_order import ORDER_KEY, create_ordered, take_available
+from tests.kit.servers import ServerKind, expect_start_failure, running_server
 from tests.kit.tools import Tool
 
 
@@ -36,6 +40,8 @@ async def test_store_opens(fleet, version, name):
         assert (await js.publish("ORDERS.new"))["seq"] == 22
         for check, place in product(CHECKS if version >= 2 else (), PLACES):
             await check(js, place)
+        for place in PLACES if version >= 5 else ():
+            await check_order(js, place)
         if version >= 4 and not jetstream:
             await js.create_consumer("LARGE", "reader")
             await js.pull("LARGE", "reader", len(LARGE_PAYLOADS))
@@ -68,6 +74,26 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
         fleet.kill(node)
     await cluster.start().check_serving(count=21, deleted=1)
     assert stored_version() == STORE_FORMAT_MAX
+
+
+async def test_key_order_waits_for_format_5(fleet, tmp_path):
+    config = f'jetstream {{ store_dir: "{tmp_path}/origin" }}'
+    async with running_server(ServerKind.NATSFLEET, config=config) as origin, jetstream_client(origin) as js:
+        await create_ordered(js, "xx")
+        snapshot = await take_snapshot(js, "S")
+    unpack("plain", fleet.folder, 4)
+    cluster = OperatedCluster(fleet, 1).start()
+    await cluster.wait_healthy()
+    refusal = "stored format 5 is required for consumers that are ordered by key, but format 4 is in use; finalize"
+    async with cluster.client() as js:
+        request = {"stream_name": "ORDERS", "config": {"ack_policy": "explicit", "metadata": {ORDER_KEY: "subject"}}}
+        assert refusal in await js.expect_api_error("CONSUMER.CREATE.ORDERS.C", 10185, **request)
+        assert refusal in (await restore(js, snapshot.archive, snapshot))["error"]["description"]
+    cluster.stop("n1")
+    await cluster.start(more="fleet { auto_finalize: true }").wait_healthy()
+    async with cluster.client() as js:
+        await eventually(lambda: js.try_api("CONSUMER.CREATE.ORDERS.C", **request))
+        assert list(await take_available(js, "ORDERS")) == [1]
 
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from tests.durability.format_2_state import write_state
+from tests.durability.format_5_state import write_order
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -47,6 +48,8 @@ async def write_streams(fleet, count, jetstream, options, version):
         await js.create_consumer("ORDERS", "worker")
         if version >= 2:
             await write_state(js, "CHECKPOINT", count)
+        if version >= 5:
+            await write_order(js, "CHECKPOINT", count)
     cluster.stop(*cluster.names)
     await cluster.start(jetstream=jetstream).check_serving()
     async with cluster.client() as js:
@@ -55,6 +58,8 @@ async def write_streams(fleet, count, jetstream, options, version):
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=2, no_erase=True)
         if version >= 2:
             await write_state(js, "WAL", count)
+        if version >= 5:
+            await write_order(js, "WAL", count)
         if version >= 4 and not jetstream:
             await write_payload_file(js, fleet.folder)
 

@@ -14,6 +14,7 @@ _PATTERNS = {
     "encryption": "encrypt",
     "gateways": "gateway|supercluster",
     "jetstream": "jetstream|stream|tests/(?:durability|faults|topology)/",
+    "key_order": "key_order",
     "leafnodes": "leaf|edge",
     "migration": "migrat|backup",
     "monitoring": "monitor|metric|alert|dashboard|console",

@@ -330,6 +330,11 @@ impl ToPy for queries::ApiError {
         Self { code, err_code, description } => instance!(py, queries.ApiError(code, err_code, description)),
     } }
 }
+impl ToPy for queries::BlockingKey {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { key, stream_seq, deliveries, waiting } => instance!(py, queries.BlockingKey(key, stream_seq, deliveries, waiting)),
+    } }
+}
 impl ToPy for queries::ConsumerBackup {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { name, config, state } => instance!(py, queries.ConsumerBackup(name, config, state)),
@@ -342,7 +347,7 @@ impl ToPy for queries::ConsumerDefinition {
 }
 impl ToPy for queries::ConsumerView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters } => instance!(py, queries.ConsumerView(name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters)),
+        Self { name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters, blocking_keys } => instance!(py, queries.ConsumerView(name, watch, delivered, ack_floor, num_ack_pending, num_redelivered, num_waiting, num_pending, is_counting, push_bound, paused, pause_remaining, priority_groups, reset_seq, held_back, stuck_since, dead_letters, blocking_keys)),
     } }
 }
 impl ToPy for queries::DeadLetterBacklog {

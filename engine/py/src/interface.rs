@@ -64,9 +64,9 @@ pub mod events {
 /// Reads of a stream's local replica, and their results.
 pub mod queries {
     pub use natsfleet_streams::api::{
-        ApiError, ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages,
-        PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls, StoredMessage,
-        StreamState, StreamView, StuckLetters,
+        ApiError, BlockingKey, ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest,
+        LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls,
+        StoredMessage, StreamState, StreamView, StuckLetters,
     };
 }
 

@@ -12,15 +12,23 @@ pub enum Format {
     /// Adds schedules, dead letters and further replicated consumer state. Stored formats 3 and 4 change only files, and
     /// use this version too.
     V2 = 2,
+    /// Adds consumers that are ordered by key.
+    V5 = 5,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V2;
+    pub const NEWEST: Self = Self::V5;
+    const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V5];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
-        [Self::V1, Self::V2].into_iter().find(|&format| format as u8 == version)
+        Self::ALL.into_iter().find(|&format| format as u8 == version)
+    }
+
+    /// Returns the format of the entries that a deployment with this stored format writes.
+    pub fn for_store(store_format: u8) -> Self {
+        Self::ALL.into_iter().rfind(|&format| format as u8 <= store_format).unwrap_or(Self::V1)
     }
 }
 
@@ -88,7 +96,12 @@ impl Magic {
 
 #[cfg(test)]
 mod tests {
-    use super::WAL;
+    use super::{Format, WAL};
+
+    #[test]
+    fn entries_keep_their_version_until_a_stored_format_changes_them() {
+        assert_eq!([1, 2, 3, 4, 5].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5]);
+    }
 
     #[test]
     fn version_mismatch_is_distinguished_from_corruption() {

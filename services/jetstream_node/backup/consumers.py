@@ -41,6 +41,8 @@ class ConsumerState(msgspec.Struct, frozen=True):
     ack_floor: SequencePair
     pending: dict[int, Pending] | None = None
     redelivered: dict[int, int] = {}
+    ordered: JsonObject | msgspec.UnsetType = msgspec.UNSET
+    """The exact position of a consumer that is ordered by key. Only the stream worker reads it."""
 
     def resolve(self) -> ConsumerState:
         """Return a state with a known pending set. If the set is unknown, delivery restarts at the ack floor."""

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
 from services.jetstream_node.consumers.filters import has_redundant_filter
+from services.jetstream_node.consumers.key_order import check_order_update
 from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
@@ -295,6 +296,7 @@ def validate_update(old: ConsumerConfig, new: ConsumerConfig, *, bound: bool) ->
         raise ApiError(ErrorCode.CONSUMER_NAME_IN_USE)
     if old.max_waiting != new.max_waiting:
         raise ApiError(ErrorCode.CONSUMER_CREATE_FAILED, "max waiting can not be updated")
+    check_order_update(old, new)
     return new
 
 

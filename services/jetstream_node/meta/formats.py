@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.metadata_keys import ORDER_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -28,3 +30,9 @@ def check_stream_format(machine: MetaStateMachine, config: StreamConfig) -> None
         require_format(machine, 2, "message schedules")
     if any(origin is not None and origin.consumer.name for origin in (config.mirror, *config.sources)):
         require_format(machine, 2, "sourcing from an existing consumer")
+
+
+def check_consumer_format(machine: MetaStateMachine, config: ConsumerConfig) -> None:
+    """Raise ApiError if the finalized format would ignore the consumer's order."""
+    if ORDER_KEY in config.metadata:
+        require_format(machine, 5, "consumers that are ordered by key")

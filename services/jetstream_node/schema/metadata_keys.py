@@ -11,9 +11,10 @@ STAGED_KEY: Final = "natsfleet.migrating"
 STALE_READS_KEY: Final = "natsfleet.stale_reads"
 TARGET_KEY: Final = "natsfleet.dead_letter.stream"
 CAUSES_KEY: Final = "natsfleet.dead_letter.on"
+ORDER_KEY: Final = "natsfleet.order.key"
 
 STREAM_KEYS: Final = (STALE_READS_KEY, STAGED_KEY)
-CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY)
+CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY, ORDER_KEY)
 
 
 def find_unknown_keys(keys: Iterable[str], *, known: Container[str]) -> list[str]:
@@ -31,5 +32,5 @@ def describe_new_unknown_key(keys: Iterable[str], *, known: tuple[str, ...], exi
             continue
         if key in STREAM_KEYS or key in CONSUMER_KEYS:
             return f"unknown key {quote(key)}; set it on a {'stream' if key in STREAM_KEYS else 'consumer'}"
-        return f"unknown key {quote(key)}; the known keys are {' and '.join(known)}"
+        return f"unknown key {quote(key)}; the known keys are {', '.join(known[:-1])} and {known[-1]}"
     return None

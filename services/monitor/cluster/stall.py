@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 from services.shared.system.reports import ConsumerStatus
+from services.shared.wire.quote import quote
 
 
 def explain_stall(consumer: ConsumerStatus) -> str:
-    """Describe the consumer's progress in one sentence."""
+    """Describe the consumer's progress in one sentence, and its blocking keys in another."""
+    keys = "; ".join(
+        f"{quote(each.key)}, where at least {each.waiting} message(s) wait for the ack of sequence {each.stream_seq} "
+        f"(delivered {each.deliveries} time(s))"
+        for each in consumer.blocking_keys
+    )
+    return _explain_progress(consumer) + (f" Its oldest blocking keys are {keys}." if keys else "")
+
+
+def _explain_progress(consumer: ConsumerStatus) -> str:
     subject = f"Consumer {consumer.name}"
     backlog = f"{consumer.num_pending} undelivered and {consumer.num_ack_pending} unacknowledged message(s)"
     if consumer.held_back:

@@ -22,6 +22,15 @@ class ApiError(Struct, frozen=True):
     """Error description."""
 
 
+class BlockingKey(Struct, frozen=True):
+    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others."""
+
+    key: str
+    stream_seq: int
+    deliveries: int
+    waiting: int
+
+
 class ConsumerBackup(Struct, frozen=True):
     """A consumer with its state in backup format."""
 
@@ -89,6 +98,8 @@ class ConsumerView(Struct, frozen=True, omit_defaults=True):
     stuck_since: str = ""
     """Since when delivery has stalled although nothing blocks it, which is a fault."""
     dead_letters: list[DeadLetterBacklog] = field(default_factory=list)
+    blocking_keys: list[BlockingKey] = field(default_factory=list)
+    """The oldest ones. Only a list of consumers and a report of stalls have them."""
 
 
 Result_co = TypeVar("Result_co", covariant=True)

@@ -133,6 +133,15 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
         return f"stream '{self.account} > {self.stream}'" if self.stream else "the meta group"
 
 
+class BlockingKey(msgspec.Struct, frozen=True):
+    """A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others."""
+
+    key: str
+    stream_seq: int
+    deliveries: int
+    waiting: int
+
+
 class ConsumerStatus(msgspec.Struct, frozen=True):
     """A consumer's delivery state.
 
@@ -146,6 +155,7 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
     num_waiting: int
     held_back: str = ""
     stuck_since: str = ""
+    blocking_keys: list[BlockingKey] = []
 
 
 class Encryption(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ import msgspec
 from services.jetstream_node.api.handlers.stream_import import Fragment, ImportBatch, RemovedRange
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState
+from services.jetstream_node.schema.metadata_keys import ORDER_KEY
 from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState, retry
 from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
@@ -85,7 +86,7 @@ async def fetch_consumer_states(
     # An interest stream retains a message that reached max_deliver only while the consumer's state still lists it.
     is_interest = stream.config["retention"] == "interest" and stream.state.messages > 0
     needs_details = any(
-        consumer.num_ack_pending or (is_interest and consumer.config.get("max_deliver", 0) > 0)
+        _may_have_gaps(consumer) or (is_interest and consumer.config.get("max_deliver", 0) > 0)
         for consumer in consumers
     )
     saved = (
@@ -95,9 +96,9 @@ async def fetch_consumer_states(
     )
     states = {}
     for consumer in consumers:
-        if (state := saved.get(consumer.name)) is not None and (state.pending or state.redelivered):
+        if (state := saved.get(consumer.name)) is not None and (state.pending or state.redelivered or state.ordered):
             states[consumer.name] = state
-        elif not consumer.num_ack_pending:
+        elif not _may_have_gaps(consumer):
             states[consumer.name] = ConsumerState(consumer.delivered, consumer.ack_floor, pending={})
         else:
             floor = max(consumer.ack_floor.stream_seq, consumer.config.get("opt_start_seq", 0) - 1)
@@ -109,6 +110,12 @@ async def fetch_consumer_states(
                 f"{consumer.delivered.stream_seq} again"
             )
     return states
+
+
+def _may_have_gaps(consumer: ConsumerInfo) -> bool:
+    """Return whether messages before the last delivered one are still due. An ordered consumer passes over some."""
+    is_ordered = ORDER_KEY in consumer.config.get("metadata", {})
+    return consumer.num_ack_pending > 0 or (is_ordered and consumer.ack_floor != consumer.delivered)
 
 
 async def load(target: JetStream, stream: str, batch: ImportBatch) -> StreamState:

@@ -134,7 +134,7 @@ impl StreamWorker {
 
             Operation::SetFormat { version } => {
                 self.has_payload_files = version >= PAYLOAD_FILES_FORMAT;
-                self.proposer.set_format(Format::from_version(version).unwrap_or(Format::NEWEST))
+                self.proposer.set_format(Format::for_store(version))
             }
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),

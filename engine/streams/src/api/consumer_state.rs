@@ -13,7 +13,7 @@ pub(crate) struct SequencePair {
     pub(crate) stream: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PendingMessage {
     pub(crate) sequence: u64,
@@ -30,4 +30,17 @@ pub struct ConsumerState {
     pub(crate) pending: BTreeMap<u64, PendingMessage>,
     /// Deliveries after the first.
     pub(crate) redelivered: BTreeMap<u64, u32>,
+    /// Set if messages were passed over. The other fields then end before the first of those, so that a server that
+    /// ignores this one repeats messages instead of losing any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ordered: Option<Box<OrderedState>>,
+}
+
+/// The exact state of a consumer that is ordered by key.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OrderedState {
+    pub(crate) state: ConsumerState,
+    /// Each index and word of a bitmap, in which sequence N is bit N % 64 of word N / 64.
+    pub(crate) passed_over: Vec<[u64; 2]>,
 }

@@ -23,16 +23,16 @@ pub(crate) use config::compile_transform;
 pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, StreamSetup, TransformConfig};
 pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub use consumer_state::ConsumerState;
-pub(crate) use consumer_state::{PendingMessage, SequencePair};
+pub(crate) use consumer_state::{OrderedState, PendingMessage, SequencePair};
 pub use context::CLOCK_STEP_NS;
 pub(crate) use context::{ClockStep, StreamContext};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub use error::ApiError;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
-    ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages, PriorityGroupState,
-    Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls, StoredMessage, StreamState, StreamView,
-    StuckLetters,
+    BlockingKey, ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages,
+    PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StalledConsumer, Stalls, StoredMessage,
+    StreamState, StreamView, StuckLetters,
 };
 
 /// Highest supported `Nats-Required-Api-Level`.

@@ -194,6 +194,18 @@ pub struct ConsumerView {
     pub stuck_since: String,
     #[serde(skip_serializing_if = "is_default")]
     pub dead_letters: Vec<DeadLetterBacklog>,
+    /// The oldest ones. Only a list of consumers and a report of stalls have them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub blocking_keys: Vec<BlockingKey>,
+}
+
+/// A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct BlockingKey {
+    pub key: String,
+    pub stream_seq: u64,
+    pub deliveries: u64,
+    pub waiting: u64,
 }
 
 /// The `delivered` or `ack_floor` of consumer info.

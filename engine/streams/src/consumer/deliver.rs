@@ -1,6 +1,7 @@
 //! Message delivery: selects the next message and its receiver, and encodes it.
 
 use super::ack::{push_subject, Delivery};
+use super::key_search::NoMessage;
 use super::priority_groups::random_id;
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
@@ -19,16 +20,30 @@ enum Next {
     MaxAckPending,
     /// A long count or search has done one step.
     Unfinished,
+    /// The consumer is ordered by key, and has found no message with a free one.
+    NoFreeKey(NoMessage),
     /// No messages are available.
     End,
 }
 
 /// Delay before an unreadable message is tried again.
 const READ_RETRY_NS: i64 = 50_000_000;
+/// Delay before the search for a key asks again for a message that is being loaded.
+const KEY_LOAD_RETRY_NS: i64 = 500_000;
 
 impl Consumer {
     /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        let has_more = self.deliver_pass(ctx);
+        if !self.is_ordered() {
+            return has_more;
+        }
+        self.record_deliveries(ctx.out); // a new leader must know which keys are with a worker
+        self.leader.key_search.as_mut().is_some_and(|search| search.end_pass()) || has_more
+    }
+
+    #[inline]
+    fn deliver_pass<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
         if std::mem::take(&mut self.leader.lost_pending) {
             self.leader.acked_ns = ctx.now_ns;
             self.record_deliveries(ctx.out); // the ack floor moves only past recorded deliveries
@@ -59,11 +74,20 @@ impl Consumer {
         if !self.has_receiver(ctx.now_ns) {
             return false;
         }
-        let (seq, is_redelivery) = match self.next_message(ctx.store) {
+        let (seq, is_redelivery) = match self.next_message(ctx) {
             Next::Message(seq, is_redelivery) => (seq, is_redelivery),
             Next::MaxAckPending => return false,
             Next::Unfinished => {
                 self.leader.is_searching = true;
+                return false;
+            }
+            Next::NoFreeKey(cause) => {
+                match cause {
+                    NoMessage::KeysBusy | NoMessage::LookAheadFull => self.finish_no_wait_requests(ctx),
+                    NoMessage::Loading => self.leader.wake_ns = ctx.now_ns + KEY_LOAD_RETRY_NS,
+                    NoMessage::Unreadable => self.await_repair(ctx.now_ns),
+                    NoMessage::Unfinished => {}
+                }
                 return false;
             }
             Next::Exhausted(seq) => {
@@ -117,12 +141,12 @@ impl Consumer {
     }
 
     #[inline]
-    fn next_message<B: BlockStorage>(&mut self, store: &mut Store<B>) -> Next {
-        if self.is_counting(store) {
+    fn next_message<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> Next {
+        if self.is_counting(ctx.store) {
             return Next::Unfinished;
         }
         while let Some(&seq) = self.leader.redeliveries.front() {
-            if self.awaits_redelivery(seq, store) {
+            if self.awaits_redelivery(seq, ctx.store) {
                 let deliveries = self.position.pending.get(seq).map_or(0, |entry| entry.deliveries());
                 return match self.config.is_at_max_deliver(deliveries) {
                     true => Next::Exhausted(seq),
@@ -137,7 +161,10 @@ impl Consumer {
         if self.leader.num_pending == Some(0) {
             return Next::End;
         }
-        match self.position.next(&mut self.filter, store) {
+        if self.is_ordered() {
+            return self.next_by_key(ctx).map_or_else(Next::NoFreeKey, |seq| Next::Message(seq, false));
+        }
+        match self.position.next(&mut self.filter, ctx.store) {
             Ok(found) => found.map_or(Next::End, |seq| Next::Message(seq, false)),
             Err(Unfinished) => Next::Unfinished,
         }

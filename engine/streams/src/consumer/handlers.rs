@@ -59,6 +59,7 @@ impl Consumer {
             AckOutcome::Acked => self.position.acknowledge(record.seq, record.consumer_seq, released),
             AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
         }
+        self.release_key(record.seq);
     }
 
     /// Proposes an ack record, after any unrecorded deliveries.
@@ -224,6 +225,9 @@ impl Consumer {
 
     /// Proposes an ack or termination. The client is sent its confirmation after the commit.
     fn accept_ack<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, reply: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+        if self.is_ordered() && self.position.is_undelivered(ack.seq) {
+            return; // an earlier leader's delivery is not in the log, so the message will be delivered again
+        }
         if ack.seq > self.position.delivered.stream {
             if ack.seq <= self.leader.scanned_to {
                 confirm_ack(reply, ctx);
@@ -356,7 +360,9 @@ impl Consumer {
             entry.undelivered += 1;
             (entry.queued, entry.due_ns) = (true, PARKED);
             self.leader.redeliveries.push_back(delivered.seq);
-            self.roll_back_undelivered();
+            if !self.is_ordered() {
+                self.roll_back_undelivered();
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Describes a consumer to the control plane and in consumer info.
 
 use super::position::SequencePair;
-use super::{AckPolicy, Consumer, ConsumerContext};
+use super::{Consumer, ConsumerContext};
 use crate::api::{ConsumerDefinition, ConsumerView, PriorityGroupState, SequenceInfo, StreamSetup};
 use crate::encoding::times::format_time;
 use crate::store::BlockStorage;
@@ -27,7 +27,7 @@ impl Consumer {
             stream_seq: pair.stream,
             last_active: if last_ns == 0 { String::new() } else { format_time(last_ns) },
         };
-        let ack_floor = if position.policy == AckPolicy::None { position.delivered } else { position.ack_floor };
+        let ack_floor = position.reported_ack_floor();
         let group_state = |group: &String| PriorityGroupState {
             group: group.clone(),
             pinned_client_id: leader.pin.as_ref().map(|pin| pin.id.to_string()).unwrap_or_default(),

@@ -38,6 +38,17 @@ impl Consumer {
             all_pending(&|entry| entry.unrecorded <= entry.attempts),
             "a message has at least as many deliveries as wait for the log",
         )?;
+        let is_waiting = |seq| {
+            floor.stream < seq && seq <= committed.stream && store.contains(seq) && !position.is_unacknowledged(seq)
+        };
+        require(
+            position.passed_over.iter().all(|passed_over| passed_over.iter().all(is_waiting)),
+            "a message that was passed over is in the stream, above the ack floor, and has no delivery in the log",
+        )?;
+        require(
+            leader.key_search.iter().all(|search| search.queues().is_consistent()),
+            "the queues of the keys are counted correctly and within their limits",
+        )?;
         if !is_leader {
             return require(
                 delivered == committed && all_pending(&|entry| entry.unrecorded == 0 && !entry.ack_proposed),

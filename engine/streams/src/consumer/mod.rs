@@ -11,8 +11,13 @@ mod handlers;
 mod holds;
 mod info;
 mod invariants;
+mod key_order;
+mod key_queues;
+mod key_rule;
+mod key_search;
 mod number_list;
 mod pacing;
+mod passed_over;
 mod pending;
 mod position;
 mod priority_groups;
@@ -43,6 +48,8 @@ use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};
 use holds::Holds;
+use key_rule::KeyRule;
+use key_search::KeySearch;
 use pending::PARKED;
 use position::Position;
 use priority_groups::Pin;
@@ -87,6 +94,8 @@ struct LeaderState {
     pacing: pacing::Pacing,
     holds: Holds,
     pin: Option<Pin>,
+    /// Built when a consumer that is ordered by key first needs it.
+    key_search: Option<Box<KeySearch>>,
     /// The last search for a receiver found no message to deliver up to this sequence.
     scanned_to: u64,
     /// A search has reached the end of the stream since the last delivery or new receiver.
@@ -163,7 +172,9 @@ impl Consumer {
         let position = Position::start(&config, &mut filter, store, ctx);
         let replay_to = store.totals().last_seq;
         filter.track_from(replay_to + 1);
-        Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup)
+        let mut consumer = Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup);
+        consumer.configure_order(ctx.format);
+        consumer
     }
 
     fn from_parts(
@@ -232,7 +243,14 @@ impl Consumer {
         if ctx.is_leader {
             self.adapt_delivery(&previous, ctx.time_ns);
         }
-        if self.config.is_durable_sourcing() {
+        // The API refuses such a change, after which the position would not say what is left to deliver.
+        let (rule, previous_rule) = (KeyRule::of(&self.config), KeyRule::of(&previous));
+        let is_reordered = ctx.format >= Format::V5
+            && (rule != previous_rule || (rule.is_some() && self.config.filters() != previous.filters()));
+        if is_reordered {
+            self.configure_order(ctx.format);
+        }
+        if is_reordered || self.config.is_durable_sourcing() {
             self.reset(self.position.ack_floor.stream);
         }
     }
@@ -308,12 +326,14 @@ impl Consumer {
         self.leader.lost_pending |= self.position.exhausted.contains(&seq);
         let entry = self.position.on_removed(seq)?;
         self.leader.lost_pending = true;
+        self.release_key(seq);
         Some((entry.consumer_seq, entry.deliveries()))
     }
 
     /// Handles a purge of all messages before `first`.
     pub(crate) fn on_purged(&mut self, first: u64) {
         self.leader.lost_pending |= self.position.pending.first().is_some_and(|entry| entry.seq < first);
+        self.release_keys_before(first);
         self.position.on_purged(first);
         self.leader.num_pending = None;
     }
@@ -322,6 +342,7 @@ impl Consumer {
     pub(crate) fn reset(&mut self, stream: u64) {
         self.position.reset(stream);
         self.leader.runs.clear();
+        self.leader.key_search = None;
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();
         self.leader.push.reset_window();
@@ -333,7 +354,7 @@ impl Consumer {
         &mut self,
         rest: &mut Reader<'_>,
         ctx: &StreamContext<'_>,
-        exists: impl Fn(u64) -> bool,
+        store: &mut Store<impl BlockStorage>,
         mut released: impl FnMut(u64),
     ) {
         if rest.u32() != Some(self.position.generation) {
@@ -349,6 +370,11 @@ impl Consumer {
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
+                if self.is_ordered() {
+                    self.apply_ordered_delivery(seq, consumer_seq, store, ctx);
+                    continue;
+                }
+                let exists = |seq| store.contains(seq);
                 if self.leader.is_refiltered && !exists(seq) {
                     self.position.pending.remove(seq);
                 }
@@ -360,6 +386,7 @@ impl Consumer {
                 }
             }
         }
+        self.position.settle_ordered_floor();
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
         if ctx.is_leader && self.position.delivered != delivered {

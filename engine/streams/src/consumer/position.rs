@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::passed_over::PassedOver;
 use super::pending::{Pending, PendingEntry, PARKED};
 use super::AckPolicy;
 pub(super) use crate::api::SequencePair;
@@ -29,6 +30,8 @@ pub(crate) struct Position {
     pub(super) initial_until: u64,
     /// Whether the timers of pending messages are replicated, as they are from format 2 on.
     pub(super) has_timers: bool,
+    /// For a consumer that is ordered by key: the messages before `committed` of which the log has no delivery.
+    pub(super) passed_over: Option<Box<PassedOver>>,
 }
 
 impl Position {
@@ -42,25 +45,37 @@ impl Position {
         self.generation += 1;
         self.pending.clear();
         self.exhausted.clear();
+        self.passed_over = self.passed_over.is_some().then(Box::default);
         (self.initial_seqs, self.initial_until) = (Vec::new(), 0);
         self.move_to(stream);
     }
 
-    /// Returns the next message not yet delivered.
+    /// Returns the first message after the last delivered one.
     #[inline]
     pub(super) fn next<B: BlockStorage>(
         &self,
         filter: &mut Filter,
         store: &mut Store<B>,
     ) -> Result<Option<u64>, Unfinished> {
-        let from = self.delivered.stream + 1;
-        if from <= self.initial_until {
-            let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
-            if let Some(&seq) = rest.iter().find(|&&seq| store.contains(seq)) {
-                return Ok(Some(seq));
-            }
+        match self.next_initial(self.delivered.stream + 1, store) {
+            Some(seq) => Ok(Some(seq)),
+            None => store.next_in_steps(filter, self.filtered_from()),
         }
-        store.next_in_steps(filter, self.filtered_from())
+    }
+
+    /// Returns the first message at or after `from` that the consumer selects.
+    #[inline]
+    fn next_from<B: BlockStorage>(&self, from: u64, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
+        self.next_initial(from, store).or_else(|| store.next(filter, from.max(self.initial_until + 1)))
+    }
+
+    #[inline]
+    fn next_initial<B: BlockStorage>(&self, from: u64, store: &Store<B>) -> Option<u64> {
+        if from > self.initial_until {
+            return None;
+        }
+        let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
+        rest.iter().copied().find(|&seq| store.contains(seq))
     }
 
     /// Returns the sequence from which every matching message is still to be delivered.
@@ -69,23 +84,63 @@ impl Position {
         self.delivered.stream.max(self.initial_until) + 1
     }
 
+    /// Returns the first undelivered message at or after `from`, which may have been passed over.
+    #[inline]
+    pub(super) fn next_undelivered<B: BlockStorage>(
+        &self,
+        mut from: u64,
+        filter: &mut Filter,
+        store: &mut Store<B>,
+    ) -> Option<u64> {
+        loop {
+            let passed_over = self.passed_over.as_ref().filter(|_| from <= self.committed.stream);
+            let seq = match passed_over.and_then(|passed_over| passed_over.next_from(from)) {
+                Some(seq) => seq,
+                None => self.next_from(from.max(self.committed.stream + 1), filter, store)?,
+            };
+            if seq > self.delivered.stream || self.pending.get(seq).is_none() {
+                return Some(seq);
+            }
+            from = seq + 1;
+        }
+    }
+
     /// Counts the messages not yet delivered.
     pub(super) fn num_pending<B: BlockStorage>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
-        let from = self.delivered.stream + 1;
+        let Some(passed_over) = &self.passed_over else {
+            return self.count_from(self.delivered.stream + 1, filter, store);
+        };
+        let uncommitted = self.pending.iter().filter(|entry| !entry.is_committed()).count() as u64;
+        (passed_over.len() + self.count_from(self.committed.stream + 1, filter, store)).saturating_sub(uncommitted)
+    }
+
+    fn count_from<B: BlockStorage>(&self, from: u64, filter: &mut Filter, store: &Store<B>) -> u64 {
         let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.contains(seq)).count();
-        initial as u64 + store.count(filter, self.filtered_from())
+        initial as u64 + store.count(filter, from.max(self.initial_until + 1))
     }
 
     /// Returns whether a matching message is still due for its first delivery.
+    #[inline]
     pub(super) fn is_undelivered(&self, seq: u64) -> bool {
-        seq > self.delivered.stream && (seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok())
+        if seq > self.delivered.stream {
+            return self.is_selected(seq);
+        }
+        self.passed_over.as_ref().is_some_and(|passed_over| {
+            self.pending.get(seq).is_none()
+                && if seq > self.committed.stream { self.is_selected(seq) } else { passed_over.contains(seq) }
+        })
+    }
+
+    #[inline]
+    fn is_selected(&self, seq: u64) -> bool {
+        seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok()
     }
 
     /// Returns whether the consumer still needs a matching message. The result is the same on every replica.
     pub(super) fn needs(&self, seq: u64) -> bool {
         match seq > self.committed.stream {
-            true => seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok(),
-            false => self.is_unacknowledged(seq),
+            true => self.is_selected(seq),
+            false => self.is_unacknowledged(seq) || self.passed_over.as_ref().is_some_and(|set| set.contains(seq)),
         }
     }
 
@@ -180,6 +235,21 @@ impl Position {
         is_stored
     }
 
+    /// Notes the messages that a committed delivery of `seq` passes over. Returns false if it is a redelivery.
+    pub(super) fn pass_to<B: BlockStorage>(&mut self, seq: u64, filter: &mut Filter, store: &mut Store<B>) -> bool {
+        if seq <= self.committed.stream {
+            return self.passed_over.as_mut().is_some_and(|passed_over| passed_over.remove(seq));
+        }
+        let mut from = self.committed.stream + 1;
+        while from < seq {
+            let next = self.next_from(from, filter, store).filter(|&next| next < seq);
+            let (Some(next), Some(passed_over)) = (next, &mut self.passed_over) else { break };
+            passed_over.insert(next);
+            from = next + 1;
+        }
+        true
+    }
+
     /// Rolls back uncommitted deliveries and acks, and stops the ack timers.
     pub(super) fn discard_uncommitted(&mut self) {
         self.pending.retain(|entry| {
@@ -221,6 +291,9 @@ impl Position {
 
     /// Advances the ack floor after a pending message was removed.
     pub(super) fn advance_ack_floor(&mut self, consumer_seq: u64, seq: u64) {
+        if self.passed_over.is_some() {
+            return self.settle_ordered_floor();
+        }
         let committed = self.pending.iter().take_while(|entry| entry.seq <= self.committed.stream);
         match committed.filter(|entry| entry.is_committed()).map(|entry| (entry.seq, entry.consumer_seq)).next() {
             None => self.ack_floor = self.committed,
@@ -234,21 +307,49 @@ impl Position {
         }
     }
 
+    /// Puts the ack floor of an ordered consumer before its first message that is pending or was passed over. A pending
+    /// one without a committed delivery is also passed over or is after `committed`, so all replicas get the same result.
+    #[inline]
+    pub(super) fn settle_ordered_floor(&mut self) {
+        let Some(passed_over) = &self.passed_over else { return };
+        let pending = self.pending.first().map(|entry| entry.seq).filter(|&seq| seq <= self.committed.stream);
+        match pending.into_iter().chain(passed_over.next_from(0)).min() {
+            Some(first) => self.ack_floor.stream = first.saturating_sub(1),
+            None => self.ack_floor = self.committed,
+        }
+    }
+
+    /// Returns the ack floor for clients. An ordered consumer does not deliver in stream order, so its lowest pending
+    /// consumer sequence takes a search. That part stays below the last delivery until nothing is left.
+    pub(super) fn reported_ack_floor(&self) -> SequencePair {
+        if self.policy == AckPolicy::None {
+            return self.delivered;
+        }
+        if self.passed_over.is_none() || self.ack_floor.stream == self.committed.stream {
+            return self.ack_floor;
+        }
+        let first = self.pending.iter().map(|entry| entry.consumer_seq).fold(self.committed.consumer, u64::min);
+        SequencePair { consumer: first.saturating_sub(1), ..self.ack_floor }
+    }
+
     /// Records that a message reached `max_deliver`.
     pub(super) fn mark_exhausted(&mut self, seq: u64) {
         if self.pending.remove(seq).is_some() {
             self.exhausted.insert(seq);
+            self.settle_ordered_floor();
         }
     }
 
     /// Handles removal of a message from the stream. Returns its pending entry, if any.
     pub(super) fn on_removed(&mut self, seq: u64) -> Option<PendingEntry> {
         self.exhausted.remove(&seq);
-        let entry = self.pending.remove(seq)?;
-        if entry.is_committed() {
+        let entry = self.pending.remove(seq);
+        if self.passed_over.as_mut().is_some_and(|passed_over| passed_over.remove(seq)) {
+            self.settle_ordered_floor();
+        } else if let Some(entry) = entry.filter(PendingEntry::is_committed) {
             self.advance_ack_floor(entry.consumer_seq, seq);
         }
-        Some(entry)
+        entry
     }
 
     /// Handles a purge of all messages before `first`.
@@ -258,6 +359,10 @@ impl Position {
         let before = first.saturating_sub(1);
         for pair in [&mut self.delivered, &mut self.committed] {
             pair.stream = pair.stream.max(before);
+        }
+        if let Some(passed_over) = &mut self.passed_over {
+            passed_over.remove_before(first);
+            return self.settle_ordered_floor();
         }
         match self.pending.iter().find(|entry| entry.is_committed()).map(|entry| entry.consumer_seq) {
             None => self.ack_floor = self.committed,

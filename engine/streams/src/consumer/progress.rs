@@ -17,7 +17,7 @@ const TIMER: u8 = 0;
 const SKIP: u8 = 1;
 
 /// How long a new leader waits before it redelivers an overdue message, so that clients can reconnect and ack.
-const TAKEOVER_GRACE_NS: i64 = 2_000_000_000;
+pub(super) const TAKEOVER_GRACE_NS: i64 = 2_000_000_000;
 
 impl Consumer {
     /// Restarts a pending message's timer with a NAK delay, or with the ack wait if `delay_ns` is 0.
@@ -47,7 +47,7 @@ impl Consumer {
     /// Call before proposing `config`. A new filter does not return to messages that the old one has passed over.
     pub(crate) fn prepare_update(&mut self, config: &ConsumerConfig, ctx: &mut StreamContext<'_>) {
         self.record_deliveries(ctx.out);
-        let has_skipped = self.leader.scanned_to > self.position.delivered.stream;
+        let has_skipped = self.leader.scanned_to > self.position.delivered.stream && !self.is_ordered();
         if ctx.format >= Format::V2 && has_skipped && config.filters() != self.config.filters() {
             self.propose_progress(SKIP, self.leader.scanned_to, &[], ctx.out);
         }

@@ -8,6 +8,7 @@ use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use natsfleet_core::subjects::subject;
 use natsfleet_core::subjects::sublist::WildcardTrie;
 
+use super::key_rule::KeyRule;
 use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::{Consumer, ConsumerContext};
@@ -30,6 +31,8 @@ pub(crate) struct Consumers {
     next_number: u32,
     /// How many are the direct consumers of mirrors and sources.
     direct_count: usize,
+    /// Consumers whose metadata asks for order by key.
+    ordered: BTreeSet<u32>,
     /// Consumers without a filter.
     unfiltered: NumberList,
     /// Maps filter subjects to indexes into `lists`.
@@ -54,6 +57,7 @@ impl Consumers {
             names: BTreeMap::new(),
             next_number: 1,
             direct_count: 0,
+            ordered: BTreeSet::new(),
             unfiltered: NumberList::default(),
             filters: WildcardTrie::new(seeded_state(seed)),
             lists: Vec::new(),
@@ -142,6 +146,7 @@ impl Consumers {
     fn index(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
         self.direct_count += usize::from(consumer.config.direct);
+        self.ordered.extend(KeyRule::of(&consumer.config).map(|_| number));
         if consumer.filter().is_all() {
             self.unfiltered.insert(number);
         }
@@ -162,6 +167,7 @@ impl Consumers {
     fn unindex(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
         self.direct_count -= usize::from(consumer.config.direct);
+        self.ordered.remove(&number);
         self.unfiltered.remove(number);
         for filter in consumer.filter().subjects() {
             let at = self.filters.get_or_insert_with(filter, || u32::MAX);
@@ -308,6 +314,7 @@ impl Consumers {
             push_string(out, consumer.name.as_bytes());
             let numbers = [position.generation.into(), position.committed.consumer, position.committed.stream];
             out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
+            consumer.save_passed_over(out);
         }
     }
 
@@ -344,6 +351,9 @@ impl Consumers {
         numbers.sort_unstable();
         for number in numbers {
             self.set_consumer_leader(number, is_leader, setup, now_ns);
+            if let Some(consumer) = self.get_mut(number).filter(|_| is_leader) {
+                consumer.await_earlier_workers(now_ns);
+            }
         }
     }
 
@@ -425,7 +435,8 @@ impl Consumers {
 
     /// Estimates the bytes that `save` writes.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
-        self.list.len() as u64 * CHECKPOINT_BYTES_EACH
+        let passed_over = self.ordered.iter().filter_map(|number| self.list.get(number)?.position.passed_over.as_ref());
+        self.list.len() as u64 * CHECKPOINT_BYTES_EACH + passed_over.map(|set| 16 * set.word_count()).sum::<u64>()
     }
 
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
@@ -443,6 +454,22 @@ impl Consumers {
     pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         let mut numbers = self.names.values().filter(|_| format >= Format::V2);
         numbers.try_for_each(|number| self.list.get_mut(number)?.restore_timers(rest))
+    }
+
+    /// Orders the consumers that got the metadata while the stream had an earlier format.
+    pub(crate) fn begin_format5(&mut self) {
+        for number in &self.ordered {
+            self.list.entry(*number).and_modify(|consumer| consumer.configure_order(Format::V5));
+        }
+    }
+
+    /// Writes the checkpoint section of the ordered consumers, which is empty before format 5.
+    pub(crate) fn save_passed_over(&self, out: &mut Vec<u8>) {
+        self.ordered.iter().filter_map(|number| self.list.get(number)).for_each(|one| one.save_passed_over(out));
+    }
+
+    pub(crate) fn restore_passed_over(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
+        self.ordered.iter().try_for_each(|number| self.list.get_mut(number)?.restore_passed_over(format, rest))
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {

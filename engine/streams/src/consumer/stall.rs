@@ -34,6 +34,7 @@ impl Consumer {
         let seq = match unacknowledged {
             Some(seq) => seq,
             None if self.num_pending(store) == 0 => return None,
+            None if self.is_ordered() => self.position.next_undelivered(0, &mut self.filter, store)?,
             None => self.position.next(&mut self.filter, store).ok()??,
         };
         let leader = &mut self.leader;

@@ -1,9 +1,10 @@
 //! Saves a consumer's position for a backup, and sets it from one.
 
+use super::passed_over::PassedOver;
 use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
-use crate::api::{ConsumerState, PendingMessage};
+use crate::api::{ConsumerState, OrderedState, PendingMessage};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Store};
 
@@ -18,14 +19,30 @@ impl Consumer {
                 PendingMessage { sequence: entry.consumer_seq, timestamp: entry.sent_ns.saturating_add(shift_ns) },
             )
         };
-        let repeated = position.pending.iter().filter(|entry| entry.attempts > 1);
+        // Only the log says which messages an ordered consumer has passed over.
+        let is_saved = |entry: &&PendingEntry| !self.is_ordered() || entry.is_committed();
+        let repeated = position.pending.iter().filter(is_saved).filter(|entry| entry.attempts > 1);
         let exhausted =
             position.exhausted.iter().map(|seq| (*seq, u32::try_from(self.config.max_deliver).unwrap_or(1)));
         ConsumerState {
-            delivered: position.delivered,
-            ack_floor: position.ack_floor,
-            pending: position.pending.iter().map(pending).collect(),
+            delivered: if self.is_ordered() { position.committed } else { position.delivered },
+            ack_floor: if self.is_ordered() { position.reported_ack_floor() } else { position.ack_floor },
+            pending: position.pending.iter().filter(is_saved).map(pending).collect(),
             redelivered: repeated.map(|entry| (entry.seq, entry.attempts - 1)).chain(exhausted).collect(),
+            ordered: None,
+        }
+    }
+
+    /// Completes `state` with the messages that were passed over, if there are any.
+    pub(crate) fn with_passed_over(&self, state: ConsumerState) -> ConsumerState {
+        let Some(passed_over) = &self.position.passed_over else { return state };
+        let Some(first) = passed_over.next_from(0) else { return state };
+        ConsumerState {
+            delivered: SequencePair { stream: first - 1, ..state.delivered },
+            ack_floor: state.ack_floor,
+            pending: state.pending.range(..first).map(|(&seq, &message)| (seq, message)).collect(),
+            redelivered: state.redelivered.range(..first).map(|(&seq, &count)| (seq, count)).collect(),
+            ordered: Some(Box::new(OrderedState { state, passed_over: passed_over.words().collect() })),
         }
     }
 
@@ -38,6 +55,8 @@ impl Consumer {
         now_ns: i64,
         format: Format,
     ) {
+        let ordered = state.ordered.as_deref().filter(|_| self.is_ordered());
+        let state = ordered.map_or(state, |ordered| &ordered.state);
         let before_start = if format >= Format::V2 { self.config.opt_start_seq.saturating_sub(1) } else { 0 };
         let seq_max = store.totals().last_seq.max(before_start);
         let delivered = SequencePair { stream: state.delivered.stream.min(seq_max), ..state.delivered };
@@ -69,5 +88,16 @@ impl Consumer {
             position.ack_floor = SequencePair { stream: state.ack_floor.stream.min(first.seq - 1), ..state.ack_floor };
             self.leader.ack_due_ns = now_ns;
         }
+        if let Some(ordered) = ordered {
+            let mut passed_over = PassedOver::default();
+            let matches = |seq| store.subject_name_of(seq).is_some_and(|subject| self.filter.matches(subject));
+            for seq in PassedOver::from_words(ordered.passed_over.iter().copied()).iter() {
+                if exists(seq) && matches(seq) && !position.is_unacknowledged(seq) {
+                    passed_over.insert(seq);
+                }
+            }
+            position.passed_over = Some(Box::new(passed_over));
+        }
+        position.settle_ordered_floor();
     }
 }

@@ -196,6 +196,12 @@ impl Consumer {
         if self.leader.is_searching {
             return Some("the stream is being searched for matching messages");
         }
+        if let Some(reason) = self.key_order_reason() {
+            return Some(reason);
+        }
+        if self.leader.wake_ns > now_ns && self.is_ordered() && self.leader.key_search.is_none() {
+            return Some("a new leader lets the workers finish the messages of the previous one");
+        }
         if self.leader.wake_ns > now_ns {
             return self
                 .leader

@@ -70,11 +70,10 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     pub(crate) fn apply_deliveries(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
-        let (store, keeps_all) = (&self.store, ctx.config.retention == Retention::Limits);
+        let (store, keeps_all) = (&mut self.store, ctx.config.retention == Retention::Limits);
         let Some(consumer) = rest.u32().and_then(|number| self.consumers.for_deliveries(number)) else { return };
         let mut released = std::mem::take(&mut self.released);
-        let exists = |seq| store.contains(seq);
-        consumer.apply_deliveries(&mut rest, ctx, exists, |seq| {
+        consumer.apply_deliveries(&mut rest, ctx, store, |seq| {
             if !keeps_all {
                 released.push(seq);
             }

@@ -78,6 +78,9 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.format() == Format::V1 && format >= Format::V2 {
             self.contents.begin_format2();
         }
+        if self.env.format() < Format::V5 && format >= Format::V5 {
+            self.contents.consumers_mut().begin_format5();
+        }
         self.env.raise_format(format);
         self.dead_letters.follow_format(format, self.contents.consumers_mut());
         if let Some(step) = self.env.advance_clock(time_ns) {

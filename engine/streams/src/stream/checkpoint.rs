@@ -191,6 +191,7 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.save_window(out);
         self.contents.consumers().save(out);
         self.contents.consumers().save_timers(format, out);
+        self.contents.consumers().save_passed_over(out);
         self.dead_letters.save(format, out);
     }
 
@@ -213,6 +214,7 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.restore_window(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;
+        self.contents.consumers_mut().restore_passed_over(self.env.format(), rest)?;
         self.dead_letters.restore(self.env.format(), rest, &mut self.contents)
     }
 

@@ -31,6 +31,7 @@ impl<B: BlockStorage> Stream<B> {
                 let back_up = |consumer: &mut Consumer| {
                     let mut state = consumer.state();
                     self.dead_letters.outbox().extend_backup(&consumer.name, &mut state);
+                    let state = consumer.with_passed_over(state);
                     ConsumerBackup { name: consumer.name.clone(), config: consumer.config.clone(), state }
                 };
                 QueryReply::ConsumerStates(self.contents.consumers_mut().iter_mut().map(back_up).collect())
@@ -49,7 +50,9 @@ impl<B: BlockStorage> Stream<B> {
                 let names = names.unwrap_or_else(|| self.contents.consumers().names().map(str::to_string).collect());
                 let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
                 let views = names.iter().filter_map(|name| {
-                    let mut view = consumers.by_name(name.as_bytes())?.view(&ctx);
+                    let consumer = consumers.by_name(name.as_bytes())?;
+                    let mut view = consumer.view(&ctx);
+                    view.blocking_keys = consumer.blocking_keys(ctx.store);
                     view.dead_letters = self.dead_letters.outbox().describe(Some(name));
                     Some(view)
                 });
@@ -76,7 +79,8 @@ impl<B: BlockStorage> Stream<B> {
         let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
         let stalled = consumers.iter_mut().filter_map(|consumer| {
             let since_ns = consumer.stalled_since_ns(ctx.store, now_ns)?;
-            Some(StalledConsumer { view: consumer.view(&ctx), since_ns })
+            let view = ConsumerView { blocking_keys: consumer.blocking_keys(ctx.store), ..consumer.view(&ctx) };
+            Some(StalledConsumer { view, since_ns })
         });
         Stalls { consumers: stalled.take(limit).collect(), dead_letters: self.dead_letters.outbox().stuck() }
     }

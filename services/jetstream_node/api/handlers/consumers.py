@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.dead_letter_check import DeadLetterCheck
+from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
 from services.jetstream_node.api.handlers.request import Request, WithHeaders
 from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
@@ -43,7 +43,7 @@ ACTIONS: Final = ("", "create", "update")
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = ("_capacity", "_dead_letters", "_info_builder", "_lifecycle", "_machine", "_settings", "_store")
+    __slots__ = ("_capacity", "_info_builder", "_lifecycle", "_machine", "_metadata", "_settings", "_store")
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class ConsumerHandlers:
         info_builder: InfoBuilder,
         capacity: Capacity,
         settings: NodeSettings,
-        dead_letters: DeadLetterCheck,
+        metadata: MetadataCheck,
         machine: MetaStateMachine,
     ) -> None:
         self._machine = machine
@@ -61,7 +61,7 @@ class ConsumerHandlers:
         self._store = store
         self._info_builder = info_builder
         self._capacity = capacity
-        self._dead_letters = dead_letters
+        self._metadata = metadata
         self._settings = settings
 
     async def create(self, request: Request) -> WithHeaders:
@@ -115,7 +115,7 @@ class ConsumerHandlers:
         if self._machine.store_format == 1:
             config = sourcing.adapt_to_format_1(config, stream=stream)
         config = sourcing.adapt_config(config, stream=stream, token=token)
-        await self._dead_letters.check(account, stream, config)
+        await self._metadata.check(account, stream, config)
         name = config.name or token
         existing, index = stream.consumers.get(name), self._lifecycle.consumer_index(stream)
         config = validation.normalize_config(

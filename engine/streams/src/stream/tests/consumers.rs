@@ -27,13 +27,13 @@ impl Harness {
         self.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.c", inbox, body.as_bytes());
     }
 
-    fn fetch(&mut self, body: &str) -> Vec<Message> {
+    pub(super) fn fetch(&mut self, body: &str) -> Vec<Message> {
         self.pull("inbox", body);
         self.sent()
     }
 
     /// Publishes `payload` to a delivery's ack subject.
-    fn ack(&mut self, delivery: &Message, payload: &str) {
+    pub(super) fn ack(&mut self, delivery: &Message, payload: &str) {
         let subject = delivery.1.split('@').next().unwrap().to_string();
         self.inject(InboundKind::Ack, &subject, "", payload.as_bytes());
     }
@@ -43,7 +43,7 @@ impl Harness {
     }
 
     /// Returns the ack floor, `num_ack_pending`, `num_redelivered` and `num_pending`.
-    fn counts(&mut self) -> [u64; 4] {
+    pub(super) fn counts(&mut self) -> [u64; 4] {
         let info = self.consumer_info();
         [&info["ack_floor"]["stream_seq"], &info["num_ack_pending"], &info["num_redelivered"], &info["num_pending"]]
             .map(|number| number.as_u64().unwrap())
@@ -54,7 +54,7 @@ impl Harness {
         self.out.outgoing.clear();
     }
 
-    fn bind(&mut self) {
+    pub(super) fn bind(&mut self) {
         let watch = self.consumer_info()["watch"].as_u64().unwrap();
         self.inject(InboundKind::Interest, "", "", &[&watch.to_le_bytes()[..], &[1]].concat());
     }
@@ -564,7 +564,7 @@ fn committed_state(stream: &Stream<MemoryBlocks>) -> Vec<u8> {
 
 impl Harness {
     /// Replaces the leader with a replica that has applied the log and was restarted from its checkpoint.
-    fn fail_over_through_checkpoint(&mut self, format: Format) {
+    pub(super) fn fail_over_through_checkpoint(&mut self, format: Format) {
         self.run();
         let open = |blocks| Stream::open(setup(), self.stream.config().clone(), blocks).unwrap().0;
         let mut follower = open(MemoryBlocks::default());

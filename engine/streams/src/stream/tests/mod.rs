@@ -4,6 +4,7 @@ mod batches;
 mod consumers;
 mod dead_letters;
 mod holds;
+mod key_order;
 mod publish_formats;
 mod refused_entries;
 mod retention;

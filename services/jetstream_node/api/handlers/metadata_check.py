@@ -1,11 +1,12 @@
-"""Checks a consumer's dead letter settings against the state of the cluster."""
+"""Checks the settings in a consumer's metadata against the state of the cluster."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from services.jetstream_node.consumers.dead_letters import check_target, invalid_setting, parse_target
-from services.jetstream_node.meta.formats import require_format
+from services.jetstream_node.consumers.key_order import check_order_key
+from services.jetstream_node.meta.formats import check_consumer_format, require_format
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, TARGET_KEY, describe_new_unknown_key
 from services.jetstream_node.storage.meta_store import MetaStore
@@ -16,7 +17,7 @@ TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""
 
 
-class DeadLetterCheck:
+class MetadataCheck:
     """Runs before a consumer is created or updated."""
 
     def __init__(self, meta: MetaStore, *, standalone: bool, has_system_account: bool) -> None:
@@ -31,6 +32,8 @@ class DeadLetterCheck:
             kept = existing.config.metadata if existing else ()
             if problem := describe_new_unknown_key(config.metadata, known=CONSUMER_KEYS, existing=kept):
                 raise invalid_setting(problem)
+        check_order_key(config)
+        check_consumer_format(self._meta.machine, config)
         name = parse_target(config, origin=stream.name)
         if name is None:
             return

@@ -1,0 +1,125 @@
+//! A consumer that is ordered by key has at most one unacknowledged message of each key (ADR-0056).
+//!
+//! It passes over the messages of busy keys. Every replica derives which ones from the gaps between the deliveries in
+//! the log, so only the leader reads keys. A key is free once the ack is committed, because only then can no later
+//! leader deliver that message again.
+
+use super::key_rule::KeyRule;
+use super::key_search::{KeySearch, Messages, NoMessage};
+use super::passed_over::PassedOver;
+use super::progress::TAKEOVER_GRACE_NS;
+use super::{Consumer, ConsumerContext};
+use crate::api::{BlockingKey, StreamContext};
+use crate::encoding::binary::{Reader, Writer};
+use crate::formats::Format;
+use crate::store::{BlockStorage, Store};
+
+/// A report names this many keys of a consumer, and this much of each.
+const REPORTED_KEYS_MAX: usize = 10;
+const REPORTED_KEY_BYTES_MAX: usize = 256;
+
+impl Consumer {
+    #[inline]
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.position.passed_over.is_some()
+    }
+
+    /// Starts or ends ordering, as the metadata says. Before format 5, that has no effect.
+    pub(super) fn configure_order(&mut self, format: Format) {
+        let is_ordered = format >= Format::V5 && KeyRule::of(&self.config).is_some();
+        self.position.passed_over = is_ordered.then(Box::default);
+        self.leader.key_search = None;
+    }
+
+    /// Delays a new leader's deliveries. The log may lack the last ones of its predecessor, and repeating those at once
+    /// would give a key to two workers.
+    pub(super) fn await_earlier_workers(&mut self, now_ns: i64) {
+        if self.is_ordered() {
+            self.leader.wake_ns = now_ns + self.config.ack_wait_for(1).min(TAKEOVER_GRACE_NS);
+        }
+    }
+
+    /// Returns the oldest undelivered message whose key is free.
+    pub(super) fn next_by_key<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> Result<u64, NoMessage> {
+        let num_pending = self.num_pending(ctx.store);
+        let Self { config, position, filter, leader, .. } = self;
+        let search = match &mut leader.key_search {
+            Some(search) => search,
+            none => {
+                let rule = KeyRule::of(config).ok_or(NoMessage::Unreadable)?;
+                none.insert(Box::new(KeySearch::new(rule, position, ctx.rng.next_u64())))
+            }
+        };
+        search.next(&mut Messages { position, filter, store: ctx.store, num_pending })
+    }
+
+    /// Frees the key of a message that is no longer pending.
+    #[inline]
+    pub(super) fn release_key(&mut self, seq: u64) {
+        if let Some(search) = &mut self.leader.key_search {
+            search.release(seq);
+        }
+    }
+
+    /// Frees the keys of the pending messages before `first`, which a purge is about to drop.
+    pub(super) fn release_keys_before(&mut self, first: u64) {
+        if let Some(search) = &mut self.leader.key_search {
+            let purged = self.position.pending.iter().take_while(|entry| entry.seq < first);
+            purged.for_each(|entry| search.release(entry.seq));
+        }
+    }
+
+    /// Returns why the last search found no message, if nothing else can be delivered.
+    pub(super) fn key_order_reason(&self) -> Option<&'static str> {
+        let no_message = self.leader.key_search.as_ref()?.no_message()?;
+        self.leader.redeliveries.is_empty().then(|| no_message.describe())
+    }
+
+    /// Applies one committed delivery, which may be of a message that was passed over, or may pass over others.
+    pub(super) fn apply_ordered_delivery(
+        &mut self,
+        seq: u64,
+        consumer_seq: u64,
+        store: &mut Store<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) {
+        let was_pending = self.position.pending.get(seq).is_some();
+        let is_first = self.position.pass_to(seq, &mut self.filter, store);
+        self.position.apply_delivery(seq, consumer_seq, ctx.time_ns, || is_first && store.contains(seq));
+        if ctx.is_leader && !was_pending && self.position.pending.get(seq).is_some() {
+            // The leader restarted its consumers, after a clock step, while this record was being committed.
+            (self.leader.key_search, self.leader.num_pending) = (None, None);
+            self.start_missing_timers(ctx.time_ns);
+        }
+    }
+
+    /// Returns the keys for which the oldest unacknowledged messages hold back others.
+    pub(crate) fn blocking_keys(&self, store: &mut Store<impl BlockStorage>) -> Vec<BlockingKey> {
+        let Some(search) = &self.leader.key_search else { return Vec::new() };
+        let blocking = self.position.pending.iter().filter(|entry| !entry.ack_proposed).filter_map(|entry| {
+            let waiting = search.queues().queued_after(entry.seq).filter(|&seq| store.contains(seq)).count() as u64;
+            let mut key = Vec::new();
+            (waiting > 0).then(|| search.rule().read(entry.seq, store, &mut key))??;
+            key.truncate(REPORTED_KEY_BYTES_MAX);
+            let key = String::from_utf8_lossy(&key).into_owned();
+            Some(BlockingKey { key, stream_seq: entry.seq, deliveries: entry.deliveries().into(), waiting })
+        });
+        blocking.take(REPORTED_KEYS_MAX).collect()
+    }
+
+    /// Writes the messages that an ordered consumer has passed over, and nothing for another one.
+    pub(super) fn save_passed_over(&self, out: &mut Vec<u8>) {
+        let (Some(passed_over), mut out) = (&self.position.passed_over, Writer(out)) else { return };
+        out.u64(passed_over.word_count());
+        passed_over.words().flatten().for_each(|number| out.u64(number));
+    }
+
+    pub(super) fn restore_passed_over(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
+        self.configure_order(format);
+        if let Some(passed_over) = &mut self.position.passed_over {
+            let words: Option<Vec<_>> = (0..rest.u64()?).map(|_| Some([rest.u64()?, rest.u64()?])).collect();
+            **passed_over = PassedOver::from_words(words?);
+        }
+        Some(())
+    }
+}
