@@ -11,6 +11,7 @@ from tests.kit.deployments import deployment
 from tests.kit.lab import lab_of_hosts
 from tests.kit.servers import ServerKind
 from tests.topology.dead_letter_scenarios import dead_letters
+from tests.topology.key_order_scenarios import key_order
 from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
 from tests.topology.mqtt_scenarios import mqtt_session, with_mqtt
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
@@ -29,7 +30,7 @@ def applies(place, kind, site, scenario):
     """
     if scenario is mqtt_session:
         return has_mqtt(place, kind)
-    if scenario in (dead_letters, api_reads_after_write):
+    if scenario in (dead_letters, key_order, api_reads_after_write):
         return kind is ServerKind.NATSFLEET
     if scenario in (direct_get_after_write, direct_get_from_mirror):
         return kind is ServerKind.NATSFLEET  # nats-server does not mark stale answers
@@ -56,7 +57,7 @@ CELLS = [
         id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
     for place, kind, layout, site in SITES
-    for scenario in (*SCENARIOS, dead_letters, api_reads_after_write, mqtt_session)
+    for scenario in (*SCENARIOS, dead_letters, key_order, api_reads_after_write, mqtt_session)
     if applies(place, kind, site, scenario)
 ]
 

@@ -13,10 +13,14 @@ const STEPS: usize = 1500;
 const PINNED: [(u64, u32); 5] = [(1, 5), (160, 3), (14, 3), (17, 5), (1145, 5)];
 
 fn run(seed: u64, nodes: u32, steps: usize, has_damage: bool) -> ConsumerOutcome {
-    let config = ConsumerSimConfig { nodes, steps, has_damage, is_traced: false };
+    run_with(seed, ConsumerSimConfig { nodes, steps, has_damage, is_ordered: false, is_traced: false })
+}
+
+fn run_with(seed: u64, config: ConsumerSimConfig) -> ConsumerOutcome {
+    let ConsumerSimConfig { nodes, steps, has_damage, is_ordered, .. } = config;
     let repro =
         format!("reproduce with: natsfleet-sim-raft --consumers 1 --seed {seed} --nodes {nodes} --steps {steps}");
-    let repro = format!("{repro} --damage {}", u8::from(has_damage));
+    let repro = format!("{repro} --damage {} --ordered {}", u8::from(has_damage), u8::from(is_ordered));
     match std::panic::catch_unwind(|| simulate_consumers(seed, config)) {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(failure)) => panic!("{failure}\n{repro}"),
@@ -39,6 +43,19 @@ fn consumers_get_every_message_and_no_confirmed_one_again() {
     let runs = SEEDS as usize;
     assert!(sum.confirmed_acks > 50 * runs && sum.redeliveries > 20 * runs && sum.gets > 20 * runs, "{sum:?}");
     assert!(sum.elections > 2 * runs && sum.write_failures > 0 && sum.snapshots > 0 && sum.digests > runs, "{sum:?}");
+}
+
+#[test]
+fn ordered_consumers_deliver_each_key_in_order() {
+    let config = |seed: u64| ConsumerSimConfig {
+        nodes: [1, 3, 3, 5][seed as usize % 4],
+        steps: STEPS,
+        has_damage: seed % 3 == 0,
+        is_ordered: true,
+        is_traced: false,
+    };
+    let (sum, runs) = (sum_over(0..SEEDS, |seed| run_with(seed, config(seed)), ConsumerOutcome::add), SEEDS as usize);
+    assert!(sum.confirmed_acks > 50 * runs && sum.redeliveries > 5 * runs && sum.elections > 2 * runs, "{sum:?}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use natsfleet_sim::raft::{
 };
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1] [--ordered 0|1]";
 /// The default number of steps before healing.
 const RAFT_STEPS: usize = 5000;
 const CONSUMER_STEPS: usize = 3000;
@@ -30,6 +30,7 @@ struct Options {
     consumers: bool,
     /// Only for `consumers`.
     has_damage: bool,
+    is_ordered: bool,
     traced: Option<u32>,
 }
 
@@ -45,6 +46,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
         operator: false,
         consumers: false,
         has_damage: true,
+        is_ordered: false,
         traced: None,
     };
     for pair in args.chunks(2) {
@@ -58,6 +60,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
             "--operator" if value < 2 => options.operator = value == 1,
             "--consumers" if value < 2 => options.consumers = value == 1,
             "--damage" if value < 2 => options.has_damage = value == 1,
+            "--ordered" if value < 2 => options.is_ordered = value == 1,
             "--reads" if value < 2 => options.replica_reads = value == 1,
             "--background" if value < 2 => options.background_writes = value == 1,
             "--trace" => options.traced = Some(value as u32),
@@ -73,13 +76,19 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    let Options { real_streams, replica_reads, background_writes, has_damage, traced, .. } = options;
+    let Options { real_streams, replica_reads, background_writes, has_damage, is_ordered, traced, .. } = options;
     if options.consumers {
         let (steps, is_traced) = (options.steps.unwrap_or(CONSUMER_STEPS), traced.is_some());
-        let run = |seed, nodes| simulate_consumers(seed, ConsumerSimConfig { nodes, steps, has_damage, is_traced });
+        let run = |seed, nodes| {
+            simulate_consumers(seed, ConsumerSimConfig { nodes, steps, has_damage, is_ordered, is_traced })
+        };
         run_seeds(
             &options,
-            &format!("--steps {steps} --consumers 1 --damage {}", u8::from(has_damage)),
+            &format!(
+                "--steps {steps} --consumers 1 --damage {} --ordered {}",
+                u8::from(has_damage),
+                u8::from(is_ordered)
+            ),
             run,
             ConsumerOutcome::add,
         )

@@ -31,6 +31,8 @@ pub struct ConsumerSimConfig {
     pub steps: usize,
     /// Also damages stored messages and makes reads fail.
     pub has_damage: bool,
+    /// The consumers are ordered by key.
+    pub is_ordered: bool,
     /// Prints each fault and what the nodes log to stderr.
     pub is_traced: bool,
 }
@@ -193,7 +195,10 @@ pub fn simulate_consumers(seed: u64, config: ConsumerSimConfig) -> Result<Consum
 impl Cluster {
     fn new(seed: u64, config: ConsumerSimConfig) -> Result<Self, String> {
         let mut rng = SimRng::new(seed);
-        let scenario = Scenario::random(config.has_damage, &mut rng)?;
+        let mut scenario = Scenario::random(config.has_damage, &mut rng)?;
+        if config.is_ordered {
+            scenario.order_by_key();
+        }
         Ok(Self {
             clients: Clients::new(&scenario, SimRng::new(rng.bits())),
             rng,

@@ -121,8 +121,14 @@ impl History {
         if !spec.selects(number) {
             return Err(format!("{} delivers sequence {seq}, which its filter excludes", spec.name));
         }
-        if let Some(skipped) = deliveries.owed.first().filter(|first| **first < seq) {
+        let precedes = |other: &&u64| self.numbers.get(other).is_some_and(|&other| spec.orders(other, number));
+        if let Some(skipped) = deliveries.owed.range(..seq).find(precedes) {
             return Err(format!("{} delivers sequence {seq}, but has skipped {skipped}", spec.name));
+        }
+        let is_open = |other: &&u64| !deliveries.acked.contains(other) && !self.destroyed.contains(other);
+        let previous = spec.is_ordered().then(|| deliveries.delivered.range(..seq).rfind(precedes)).flatten();
+        if let Some(open) = previous.filter(is_open) {
+            return Err(format!("{} delivers sequence {seq} before the ack of {open}, with the same key", spec.name));
         }
         // A leader that has been replaced cannot know of the acks that its successor confirms.
         if let Some(confirmed) = deliveries.confirmed.get(&seq).filter(|confirmed| **confirmed <= term) {

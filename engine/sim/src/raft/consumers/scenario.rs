@@ -21,6 +21,8 @@ pub struct ConsumerSpec {
     subjects: Vec<u64>,
     ack_wait_ns: u64,
     max_ack_pending: usize,
+    /// It is ordered by subject.
+    is_ordered: bool,
 }
 
 impl ConsumerSpec {
@@ -30,6 +32,7 @@ impl ConsumerSpec {
             subjects: subjects.to_vec(),
             ack_wait_ns: [200, 600, 1500][rng.below(3)] * MS,
             max_ack_pending: [8, 50, 1000][rng.below(3)],
+            is_ordered: false,
         }
     }
 
@@ -38,11 +41,21 @@ impl ConsumerSpec {
         self.subjects.is_empty() || self.subjects.contains(&(number % SUBJECTS))
     }
 
+    /// Returns whether the consumer must deliver the messages with these numbers in stream order.
+    pub fn orders(&self, one: u64, other: u64) -> bool {
+        !self.is_ordered || one % SUBJECTS == other % SUBJECTS
+    }
+
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
     pub fn create_command(&self) -> Command {
         let filters: Vec<String> = self.subjects.iter().copied().map(subject_of).collect();
         let config = json!({
             "durable_name": self.name, "ack_policy": "explicit", "ack_wait": self.ack_wait_ns, "max_deliver": -1,
             "max_ack_pending": self.max_ack_pending, "max_waiting": 16, "filter_subjects": filters,
+            "metadata": self.is_ordered.then(|| json!({"natsfleet.order.key": "subject"})),
         });
         let config = serde_json::from_value(config).expect("the configuration is valid");
         Command::CreateConsumer { name: self.name.to_string(), config, created: String::new() }
@@ -96,6 +109,12 @@ impl Scenario {
                 .map(|(at, subjects)| ConsumerSpec::random(at, subjects, rng))
                 .collect(),
         })
+    }
+
+    /// Orders all consumers by subject.
+    pub fn order_by_key(&mut self) {
+        self.format = Format::NEWEST;
+        self.consumers.iter_mut().for_each(|spec| spec.is_ordered = true);
     }
 
     /// Returns whether a message is removed once all its consumers have acked it.
