@@ -30,6 +30,7 @@ mod stall;
 mod start;
 mod state;
 mod status;
+mod table;
 mod timers;
 
 use std::collections::VecDeque;
@@ -135,8 +136,8 @@ pub(crate) struct Consumer {
     pub(crate) name: String,
     created: String,
     pub(crate) config: ConsumerConfig,
-    /// `config` as checkpoints hold it. Encoding it anew would take most of a checkpoint's time, so only this module
-    /// changes `config`, and renews this copy.
+    /// `config` as checkpoints hold it. Encoding it anew would take most of the time to save a consumer, so only this
+    /// module changes `config`, and renews this copy.
     stored_config: Box<[u8]>,
     filter: Filter,
     position: Position,
@@ -425,6 +426,15 @@ impl Consumer {
         push_string(out, &self.stored_config);
         out.extend_from_slice(&self.replay_to.to_le_bytes());
         self.position.save(out);
+    }
+
+    /// Appends what replicas must agree on.
+    fn write_digest(&self, out: &mut Vec<u8>) {
+        let position = &self.position;
+        push_string(out, self.name.as_bytes());
+        let numbers = [position.generation.into(), position.committed.consumer, position.committed.stream];
+        out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
+        self.save_passed_over(out);
     }
 
     pub(crate) fn restore(rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<Self> {

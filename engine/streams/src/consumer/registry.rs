@@ -1,19 +1,21 @@
 //! A stream's consumers, indexed by number, name, filter subject and next deadline.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::Bound;
 
-use natsfleet_core::collections::hash::{seeded_state, SeededState};
+use natsfleet_core::collections::hash::seeded_state;
 use natsfleet_core::subjects::subject;
 use natsfleet_core::subjects::sublist::WildcardTrie;
 
 use super::key_rule::KeyRule;
 use super::number_list::NumberList;
 use super::pull::NEVER;
+use super::table::ConsumerTable;
 use super::{Consumer, ConsumerContext};
 use crate::api::{Effects, StreamSetup};
-use crate::encoding::binary::{push_string, Reader};
+use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};
 
@@ -26,8 +28,7 @@ const CHECKPOINT_BYTES_EACH: u64 = 384;
 /// All consumers of one stream.
 #[derive(Debug)]
 pub(crate) struct Consumers {
-    list: HashMap<u32, Box<Consumer>, SeededState>,
-    names: BTreeMap<String, u32>,
+    list: ConsumerTable,
     next_number: u32,
     /// How many are the direct consumers of mirrors and sources.
     direct_count: usize,
@@ -53,8 +54,7 @@ pub(crate) struct Consumers {
 impl Consumers {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            list: HashMap::with_hasher(seeded_state(seed)),
-            names: BTreeMap::new(),
+            list: ConsumerTable::new(seed),
             next_number: 1,
             direct_count: 0,
             ordered: BTreeSet::new(),
@@ -85,45 +85,50 @@ impl Consumers {
     }
 
     pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.names.keys().map(String::as_str)
+        self.list.names().keys().map(String::as_str)
     }
 
     /// Iterates in name order over the consumers whose name sorts after `name`.
     pub(crate) fn iter_after<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Consumer> + 'a {
-        let numbers = self.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, number)| number);
-        numbers.filter_map(|number| self.list.get(number)).map(|consumer| &**consumer)
+        let numbers =
+            self.list.names().range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, number)| number);
+        numbers.filter_map(|number| self.list.get(*number))
     }
 
     pub(crate) fn get_mut(&mut self, number: u32) -> Option<&mut Consumer> {
-        self.list.get_mut(&number).map(|consumer| &mut **consumer)
+        self.list.get_mut(number)
     }
 
     pub(crate) fn by_name(&mut self, name: &[u8]) -> Option<&mut Consumer> {
-        let number = *self.names.get(std::str::from_utf8(name).ok()?)?;
+        let number = *self.list.names().get(std::str::from_utf8(name).ok()?)?;
         self.get_mut(number)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
-        self.list.values_mut().map(|consumer| &mut **consumer)
+        self.list.iter_mut()
+    }
+
+    /// Like `iter_mut`, for a caller that changes nothing that a checkpoint holds.
+    pub(crate) fn iter_unsaved_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
+        self.list.iter_unsaved_mut()
     }
 
     pub(crate) fn add(&mut self, consumer: Consumer) {
         let number = consumer.number;
         self.next_number = self.next_number.max(number + 1);
-        self.names.insert(consumer.name.clone(), number);
-        self.list.insert(number, Box::new(consumer));
+        self.list.insert(consumer);
         self.index(number);
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> Option<Box<Consumer>> {
-        let number = self.names.remove(name)?;
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Consumer> {
+        let number = *self.list.names().get(name)?;
         self.unindex(number);
         self.refiltered.remove(&number);
-        let removed = self.list.remove(&number);
+        let removed = self.list.remove(name);
         if self.timers.len() > 2 * self.list.len() + STALE_TIMERS_MAX {
             let list = &self.list;
             self.timers.retain(|Reverse((due_ns, number))| {
-                list.get(number).is_some_and(|consumer| consumer.leader.scheduled_ns == *due_ns)
+                list.get(*number).is_some_and(|consumer| consumer.leader.scheduled_ns == *due_ns)
             });
         }
         removed
@@ -144,7 +149,7 @@ impl Consumers {
     }
 
     fn index(&mut self, number: u32) {
-        let Some(consumer) = self.list.get(&number) else { return };
+        let Some(consumer) = self.list.get(number) else { return };
         self.direct_count += usize::from(consumer.config.direct);
         self.ordered.extend(KeyRule::of(&consumer.config).map(|_| number));
         if consumer.filter().is_all() {
@@ -165,7 +170,7 @@ impl Consumers {
     }
 
     fn unindex(&mut self, number: u32) {
-        let Some(consumer) = self.list.get(&number) else { return };
+        let Some(consumer) = self.list.get(number) else { return };
         self.direct_count -= usize::from(consumer.config.direct);
         self.ordered.remove(&number);
         self.unfiltered.remove(number);
@@ -194,7 +199,7 @@ impl Consumers {
         });
         self.lookups += 1;
         for number in matches.drain(..) {
-            if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| consumer.last_lookup != self.lookups) {
+            if let Some(consumer) = self.list.get_mut(number).filter(|consumer| consumer.last_lookup != self.lookups) {
                 consumer.last_lookup = self.lookups;
                 visit(consumer);
             }
@@ -214,7 +219,7 @@ impl Consumers {
         };
         self.for_each_matching(subject, &mut visit);
         self.refiltered.retain(|number| {
-            let Some(consumer) = self.list.get_mut(number) else { return false };
+            let Some(consumer) = self.list.get_mut(*number) else { return false };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
             }
@@ -226,7 +231,7 @@ impl Consumers {
 
     /// Returns the consumer that a delivery record names. Its deliveries may have been made under an earlier filter.
     pub(crate) fn for_deliveries(&mut self, number: u32) -> Option<&mut Consumer> {
-        let consumer = self.list.get_mut(&number)?;
+        let consumer = self.list.get_mut(number)?;
         if consumer.was_refiltered {
             self.refiltered.insert(number);
         }
@@ -271,7 +276,7 @@ impl Consumers {
     }
 
     fn skip_purged(&mut self, first_kept: impl Fn(&Consumer) -> Option<u64>) {
-        for consumer in self.list.values_mut() {
+        for consumer in self.list.iter_mut() {
             let Some(first) = first_kept(consumer) else { continue };
             consumer.on_purged(first);
             if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
@@ -283,39 +288,33 @@ impl Consumers {
     /// Whether any consumer needs the message. The same on every replica.
     pub(crate) fn any_needs(&mut self, seq: u64, subject: &[u8]) -> bool {
         let (consumers, lists) = (&self.list, &mut self.lists);
-        let needs = |number| consumers.get(&number).is_some_and(|consumer| consumer.position.needs(seq));
+        let needs = |number| consumers.get(number).is_some_and(|consumer| consumer.position.needs(seq));
         let mut is_needed = self.unfiltered.any(needs);
         if !is_needed && !lists.is_empty() {
             self.filters.for_each_match(subject, &mut |list| {
                 is_needed = is_needed || lists.get_mut(list as usize).is_some_and(|list| list.any(needs));
             });
         }
-        let mut refiltered = self.refiltered.iter().filter_map(|number| consumers.get(number));
+        let mut refiltered = self.refiltered.iter().filter_map(|number| consumers.get(*number));
         is_needed || refiltered.any(|consumer| consumer.position.is_unacknowledged(seq) && consumer.position.needs(seq))
     }
 
     /// After a restart: finds the consumers with unacknowledged messages outside their filter.
     pub(crate) fn find_refiltered<B: BlockStorage>(&mut self, store: &Store<B>) {
-        let refiltered = self.list.values().filter(|consumer| is_refiltered(consumer, store));
+        let refiltered = self.list.iter().filter(|consumer| is_refiltered(consumer, store));
         self.refiltered = refiltered.map(|consumer| consumer.number).collect();
     }
 
     /// Like `find_refiltered`, for one consumer whose position was replaced.
     pub(crate) fn check_refiltered<B: BlockStorage>(&mut self, number: u32, store: &Store<B>) {
-        if self.list.get(&number).is_some_and(|consumer| is_refiltered(consumer, store)) {
+        if self.list.get(number).is_some_and(|consumer| is_refiltered(consumer, store)) {
             self.refiltered.insert(number);
         }
     }
 
     /// Appends what replicas must agree on, for a digest.
-    pub(crate) fn write_digest(&self, out: &mut Vec<u8>) {
-        for consumer in self.names.values().filter_map(|number| self.list.get(number)) {
-            let position = &consumer.position;
-            push_string(out, consumer.name.as_bytes());
-            let numbers = [position.generation.into(), position.committed.consumer, position.committed.stream];
-            out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
-            consumer.save_passed_over(out);
-        }
+    pub(crate) fn write_digest(&mut self, out: &mut Vec<u8>) {
+        self.list.encoded().for_each(|run| out.extend_from_slice(&run.digest));
     }
 
     /// Notifies matching consumers of a newly stored message.
@@ -337,7 +336,7 @@ impl Consumers {
 
     /// Adds a consumer to the ready list.
     pub(crate) fn wake(&mut self, number: u32) {
-        if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| !consumer.leader.queued) {
+        if let Some(consumer) = self.list.get_mut(number).filter(|consumer| !consumer.leader.queued) {
             consumer.leader.queued = true;
             self.ready.push(number);
         }
@@ -347,7 +346,7 @@ impl Consumers {
     pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
         self.ready.clear();
         self.timers.clear();
-        let mut numbers: Vec<u32> = self.list.keys().copied().collect();
+        let mut numbers: Vec<u32> = self.list.names().values().copied().collect();
         numbers.sort_unstable();
         for number in numbers {
             self.set_consumer_leader(number, is_leader, setup, now_ns);
@@ -374,7 +373,7 @@ impl Consumers {
         }
         let mut ready = std::mem::take(&mut self.ready);
         for number in ready.drain(..) {
-            let Some(consumer) = self.list.get_mut(&number) else { continue };
+            let Some(consumer) = self.list.get_mut(number) else { continue };
             consumer.leader.queued = consumer.deliver(ctx);
             if consumer.leader.queued {
                 self.ready.push(number);
@@ -392,7 +391,7 @@ impl Consumers {
     }
 
     fn schedule(&mut self, number: u32) {
-        let Some(consumer) = self.list.get_mut(&number) else { return };
+        let Some(consumer) = self.list.get_mut(number) else { return };
         let due_ns = consumer.due_ns();
         if due_ns < consumer.leader.scheduled_ns {
             consumer.leader.scheduled_ns = due_ns;
@@ -409,7 +408,7 @@ impl Consumers {
     pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         while self.due_ns() <= ctx.now_ns {
             let Some(Reverse((due_ns, number))) = self.timers.pop() else { return };
-            let Some(consumer) = self.list.get_mut(&number) else { continue };
+            let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.leader.scheduled_ns != due_ns {
                 continue;
             }
@@ -421,11 +420,9 @@ impl Consumers {
 
     /// Proposes the unrecorded deliveries of all consumers.
     pub(crate) fn record_deliveries(&mut self, out: &mut Effects) {
-        for number in self.names.values() {
-            if let Some(consumer) = self.list.get_mut(number) {
-                consumer.record_deliveries(out);
-            }
-        }
+        let mut unrecorded: Vec<_> = self.list.iter_unsaved_mut().filter(|one| !one.leader.runs.is_empty()).collect();
+        unrecorded.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        unrecorded.into_iter().for_each(|consumer| consumer.record_deliveries(out));
     }
 
     /// Ends all pull requests with `status`.
@@ -435,41 +432,39 @@ impl Consumers {
 
     /// Estimates the bytes that `save` writes.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
-        let passed_over = self.ordered.iter().filter_map(|number| self.list.get(number)?.position.passed_over.as_ref());
+        let passed_over =
+            self.ordered.iter().filter_map(|number| self.list.get(*number)?.position.passed_over.as_ref());
         self.list.len() as u64 * CHECKPOINT_BYTES_EACH + passed_over.map(|set| 16 * set.word_count()).sum::<u64>()
     }
 
-    pub(crate) fn save(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.next_number.to_le_bytes());
-        out.extend_from_slice(&(self.list.len() as u32).to_le_bytes());
-        self.names.values().filter_map(|number| self.list.get(number)).for_each(|consumer| consumer.save(out));
-    }
-
-    /// Writes the checkpoint section with the redelivery timers, which format 1 does not have.
-    pub(crate) fn save_timers(&self, format: Format, out: &mut Vec<u8>) {
-        let numbers = self.names.values().filter(|_| format >= Format::V2);
-        numbers.filter_map(|number| self.list.get(number)).for_each(|consumer| consumer.save_timers(out));
+    /// Writes the consumers, and then the section with their redelivery timers, which format 1 does not have.
+    pub(crate) fn save(&mut self, format: Format, out: &mut Pieces) {
+        out.open().extend_from_slice(&self.next_number.to_le_bytes());
+        out.open().extend_from_slice(&(self.list.len() as u32).to_le_bytes());
+        let runs: Vec<_> = self.list.encoded().collect();
+        runs.iter().for_each(|run| out.share(&run.states));
+        runs.iter().filter(|_| format >= Format::V2).for_each(|run| out.share(&run.timers));
     }
 
     pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
-        let mut numbers = self.names.values().filter(|_| format >= Format::V2);
-        numbers.try_for_each(|number| self.list.get_mut(number)?.restore_timers(rest))
+        let numbers: Vec<u32> = self.list.names().values().copied().filter(|_| format >= Format::V2).collect();
+        numbers.into_iter().try_for_each(|number| self.list.get_mut(number)?.restore_timers(rest))
     }
 
     /// Orders the consumers that got the metadata while the stream had an earlier format.
     pub(crate) fn begin_format5(&mut self) {
         for number in &self.ordered {
-            self.list.entry(*number).and_modify(|consumer| consumer.configure_order(Format::V5));
+            self.list.get_mut(*number).into_iter().for_each(|consumer| consumer.configure_order(Format::V5));
         }
     }
 
     /// Writes the checkpoint section of the ordered consumers, which is empty before format 5.
     pub(crate) fn save_passed_over(&self, out: &mut Vec<u8>) {
-        self.ordered.iter().filter_map(|number| self.list.get(number)).for_each(|one| one.save_passed_over(out));
+        self.ordered.iter().filter_map(|number| self.list.get(*number)).for_each(|one| one.save_passed_over(out));
     }
 
     pub(crate) fn restore_passed_over(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
-        self.ordered.iter().try_for_each(|number| self.list.get_mut(number)?.restore_passed_over(format, rest))
+        self.ordered.iter().try_for_each(|number| self.list.get_mut(*number)?.restore_passed_over(format, rest))
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {

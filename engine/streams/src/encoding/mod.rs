@@ -3,6 +3,7 @@
 pub(crate) mod binary;
 pub(crate) mod headers;
 pub(crate) mod json;
+pub(crate) mod pieces;
 pub(crate) mod times;
 
 /// For `skip_serializing_if`.

@@ -18,7 +18,8 @@ use super::segment::{Columns, Segment, SparseSlots, SLOTS_MAX, SLOT_BYTES};
 use super::subjects::Subjects;
 use super::summary::SubjectSummary;
 use super::{Store, StoreOptions, Totals};
-use crate::encoding::binary::{push_string, Reader, Writer};
+use crate::encoding::binary::{Reader, Writer};
+use crate::encoding::pieces::Pieces;
 use crate::formats;
 
 const MAGIC: &[u8; 8] = formats::STATE.bytes;
@@ -84,17 +85,17 @@ impl<B: BlockStorage> Store<B> {
         Ok((store, opened))
     }
 
-    /// Returns the next state file, which includes the caller's `extra`.
-    pub(super) fn encode_state(&mut self, extra: &[u8]) -> Vec<u8> {
-        let mut image = MAGIC.to_vec();
-        image.extend_from_slice(&self.checkpoints.to_le_bytes());
-        let entry_bytes = self.save(&mut image);
-        push_string(&mut image, extra);
-        self.lost.save(&mut image);
-        let before = image.len();
-        self.save_summaries(&mut Writer(&mut image));
-        self.block_list_bytes = entry_bytes + image.len() - before;
-        image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
+    /// Returns the next state file up to its checksum. It includes the caller's `extra`.
+    pub(super) fn encode_state(&mut self, extra: Pieces) -> Pieces {
+        let mut image = Pieces::from(MAGIC);
+        image.open().extend_from_slice(&self.checkpoints.to_le_bytes());
+        let entry_bytes = self.save(image.open());
+        Writer(image.open()).u32(extra.bytes() as u32);
+        image.append(extra);
+        self.lost.save(image.open());
+        let before = image.open().len();
+        self.save_summaries(&mut Writer(image.open()));
+        self.block_list_bytes = entry_bytes + image.open().len() - before;
         image
     }
 

@@ -6,6 +6,7 @@
 use super::files::{BlockStorage, FileName, StorageError};
 use super::segment::Segment;
 use super::{index_file, Store};
+use crate::encoding::pieces::Pieces;
 
 /// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
 #[derive(Debug)]
@@ -14,7 +15,8 @@ pub struct CheckpointWrites {
     /// The blocks to fsync.
     blocks: Vec<u64>,
     state: FileName,
-    image: Vec<u8>,
+    /// The state file without its checksum.
+    image: Pieces,
     last_seq: u64,
     /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
     obsolete: Vec<(FileName, u64)>,
@@ -47,7 +49,9 @@ impl CheckpointWrites {
             files.sync(FileName::Block(block))?;
             self.blocks.pop();
         }
-        files.replace(self.state, &self.image)
+        let mut image = std::mem::take(&mut self.image).join(size_of::<u32>());
+        image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
+        files.replace(self.state, &image)
     }
 
     /// Returns the block whose fsync failed.
@@ -58,14 +62,14 @@ impl CheckpointWrites {
 
 impl<B: BlockStorage> Store<B> {
     /// Writes a checkpoint that includes the caller's `extra`, replacing the older of the two.
-    pub fn checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
+    pub fn checkpoint(&mut self, extra: impl Into<Pieces>) -> Result<(), StorageError> {
         match self.options.in_memory {
             true => Ok(()),
-            false => self.write_checkpoint(extra),
+            false => self.write_checkpoint(extra.into()),
         }
     }
 
-    pub(super) fn write_checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
+    pub(super) fn write_checkpoint(&mut self, extra: Pieces) -> Result<(), StorageError> {
         let mut writes = self.prepare_checkpoint(extra)?;
         writes.perform(&mut self.blocks);
         self.complete_checkpoint(writes)
@@ -73,11 +77,11 @@ impl<B: BlockStorage> Store<B> {
 
     /// Like [`Store::checkpoint`], but returns `None` if the storage continues in the background. The result then comes
     /// from [`Store::finish_checkpoint`].
-    pub fn start_checkpoint(&mut self, extra: &[u8]) -> Option<Result<(), StorageError>> {
+    pub fn start_checkpoint(&mut self, extra: impl Into<Pieces>) -> Option<Result<(), StorageError>> {
         if self.options.in_memory {
             return Some(Ok(()));
         }
-        let writes = match self.prepare_checkpoint(extra) {
+        let writes = match self.prepare_checkpoint(extra.into()) {
             Ok(writes) => writes,
             Err(error) => return Some(Err(error)),
         };
@@ -104,7 +108,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Encodes a checkpoint. The store counts it as written until `complete_checkpoint` finds otherwise, so a file that
     /// becomes obsolete meanwhile outlives two further checkpoints.
-    fn prepare_checkpoint(&mut self, extra: &[u8]) -> Result<CheckpointWrites, StorageError> {
+    fn prepare_checkpoint(&mut self, extra: Pieces) -> Result<CheckpointWrites, StorageError> {
         self.finish_checkpoint(true).transpose()?;
         self.flush();
         self.compact();

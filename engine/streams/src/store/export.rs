@@ -10,6 +10,7 @@ use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 
 /// An export in progress.
 #[derive(Debug)]
@@ -24,8 +25,8 @@ pub struct Export {
 
 impl<B: BlockStorage> Store<B> {
     /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
-    pub fn export(&mut self, extra: &[u8]) -> Result<Export, StorageError> {
-        self.write_checkpoint(extra)?;
+    pub fn export(&mut self, extra: impl Into<Pieces>) -> Result<Export, StorageError> {
+        self.write_checkpoint(extra.into())?;
         let state = FileName::State(((self.checkpoints - 1) % 2) as u8);
         let length = self.blocks.list()?.into_iter().find(|(name, _)| *name == state).map_or(0, |(_, length)| length);
         let mut bytes = vec![0; length as usize];

@@ -9,6 +9,7 @@ use super::Stream;
 use crate::api::{Retention, StreamConfig, StreamSetup};
 use crate::dead_letters::DeadLetters;
 use crate::encoding::binary::{push_string, Reader};
+use crate::encoding::pieces::Pieces;
 use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
@@ -120,7 +121,7 @@ impl<B: BlockStorage> Stream<B> {
     /// whole log.
     pub fn checkpoint(&mut self) -> Result<u64, StorageError> {
         let extra = self.begin_checkpoint()?;
-        self.contents.store_mut().checkpoint(&extra)?;
+        self.contents.store_mut().checkpoint(extra)?;
         Ok(self.log.record_checkpoint())
     }
 
@@ -128,7 +129,7 @@ impl<B: BlockStorage> Stream<B> {
     /// use, and the result comes from [`Stream::finish_checkpoint`].
     pub fn start_checkpoint(&mut self) -> Option<Result<u64, StorageError>> {
         let written = match self.begin_checkpoint() {
-            Ok(extra) => self.contents.store_mut().start_checkpoint(&extra)?,
+            Ok(extra) => self.contents.store_mut().start_checkpoint(extra)?,
             Err(error) => Err(error),
         };
         Some(written.map(|()| self.log.record_checkpoint()))
@@ -152,15 +153,13 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Returns the part of a checkpoint that is not the store's.
-    fn begin_checkpoint(&mut self) -> Result<Vec<u8>, StorageError> {
+    fn begin_checkpoint(&mut self) -> Result<Pieces, StorageError> {
         self.finish_checkpoint(true).transpose()?;
         self.check_not_stalled()?;
         self.log.begin_checkpoint();
         self.contents.store_mut().set_compression(self.env.config().compression == "s2");
         self.contents.store_mut().drop_caches();
-        let mut extra = Vec::new();
-        self.save(&mut extra);
-        Ok(extra)
+        Ok(self.save())
     }
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.
@@ -171,8 +170,9 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// The order of the sections is part of the checkpoint format.
-    fn save(&self, out: &mut Vec<u8>) {
-        let format = self.env.format();
+    fn save(&mut self) -> Pieces {
+        let (format, mut pieces) = (self.env.format(), Pieces::default());
+        let out = pieces.open();
         if format > Format::V1 {
             out.extend_from_slice(&VERSION_MARKER);
             out.push(format as u8);
@@ -189,10 +189,10 @@ impl<B: BlockStorage> Stream<B> {
             self.contents.save_format2(out);
         }
         self.ingest.save_window(out);
-        self.contents.consumers().save(out);
-        self.contents.consumers().save_timers(format, out);
-        self.contents.consumers().save_passed_over(out);
-        self.dead_letters.save(format, out);
+        self.contents.consumers_mut().save(format, &mut pieces);
+        self.contents.consumers().save_passed_over(pieces.open());
+        self.dead_letters.save(format, pieces.open());
+        pieces
     }
 
     fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
@@ -221,9 +221,8 @@ impl<B: BlockStorage> Stream<B> {
     /// Starts a snapshot of the state at [`Stream::applied`] for another replica.
     pub fn export(&mut self) -> Result<Export, StorageError> {
         self.check_not_stalled()?;
-        let mut extra = Vec::new();
-        self.save(&mut extra);
-        self.contents.store_mut().export(&extra)
+        let extra = self.save();
+        self.contents.store_mut().export(extra)
     }
 
     /// Returns the next chunk of an export, or `None` at the end. The receiver passes the chunks in order to

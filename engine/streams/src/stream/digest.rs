@@ -31,7 +31,7 @@ pub struct Digest {
 pub(super) fn hash_content(contents: &mut Contents<impl BlockStorage>, entry: u64, from: u64) -> Digest {
     let totals = contents.store().totals();
     let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
-    contents.consumers().write_digest(&mut state);
+    contents.consumers_mut().write_digest(&mut state);
     let mut hash = siphash((0, 0), &state);
     let scanned = contents.store_mut().scan(from, RANGE_BYTES, |message| {
         hash = siphash((hash, message.seq), message.subject);

@@ -7,6 +7,7 @@ use serde_json::{json, Value};
 
 use super::{config, setup, Harness, Message};
 use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
 use crate::store::MemoryBlocks;
@@ -532,7 +533,7 @@ proptest! {
             follower.apply(at as u64 + 1, entry, &mut out);
         }
         prop_assert_eq!(follower.running_hash(), harness.stream.running_hash());
-        let (on_leader, on_follower) = (committed_state(&harness.stream), committed_state(&follower));
+        let (on_leader, on_follower) = (committed_state(&mut harness.stream), committed_state(&mut follower));
         prop_assert_eq!(on_leader, on_follower);
         // Unacked messages are redelivered.
         let mut left: BTreeSet<u64> = all.keys().copied().filter(|seq| !done.contains(seq)).collect();
@@ -555,9 +556,10 @@ proptest! {
 }
 
 /// Returns the serialized committed state of the consumers.
-fn committed_state(stream: &Stream<MemoryBlocks>) -> Vec<u8> {
-    let mut out = Vec::new();
-    stream.contents.consumers().save(&mut out);
+fn committed_state(stream: &mut Stream<MemoryBlocks>) -> Vec<u8> {
+    let mut pieces = Pieces::default();
+    stream.contents.consumers_mut().save(Format::V1, &mut pieces);
+    let out = pieces.join(0);
     assert!(Reader(&out).u32().is_some());
     out
 }
@@ -767,4 +769,41 @@ fn consumer_is_stalled_once_its_oldest_message_has_waited_for_a_minute() {
     assert_eq!([stalled_s(&mut harness, 59), stalled_s(&mut harness, 1)], [None, Some(60)]);
     harness.ack(&sent[2], "");
     assert_eq!(stalled_s(&mut harness, 600), None);
+}
+
+proptest! {
+    /// A checkpoint encodes only the runs of consumers that have changed since the previous one.
+    #[test]
+    fn checkpoint_has_every_change_to_the_consumers(steps in prop::collection::vec((0..6_u8, 0..9_u8), 1..60)) {
+        let mut harness = Harness::new(json!({}));
+        harness.fill(40);
+        for (action, number) in steps {
+            let name = format!("c{number}");
+            match action {
+                0 | 1 => {
+                    let config = json!({"ack_policy": "explicit", "ack_wait": 30 * SECOND, "max_deliver": 5 + action});
+                    harness.command(json!({"create_consumer": {"name": name, "config": config}})).unwrap();
+                }
+                2 => drop(harness.command(json!({"delete_consumer": {"name": name}}))),
+                3 | 4 => {
+                    harness.inject(InboundKind::Pull, &format!("$JS.API.CONSUMER.MSG.NEXT.S.{name}"), "inbox", b"2");
+                    harness.sent().first().into_iter().for_each(|delivery| harness.ack(delivery, "+ACK"));
+                }
+                _ => drop(harness.stream.checkpoint().unwrap()),
+            }
+        }
+        harness.stream.set_transferring(true, &mut harness.out);
+        harness.run();
+        harness.stream.checkpoint().unwrap();
+        let describe = |harness: &mut Harness| {
+            let views = harness.query(json!({"consumers": {}}));
+            let positions = views.as_array().unwrap().iter().map(|view| {
+                json!([view["delivered"]["stream_seq"], view["ack_floor"]["stream_seq"], view["num_ack_pending"]])
+            });
+            (positions.collect::<Vec<_>>(), harness.query(json!({"consumer_definitions": {"after": "", "limit": 9}})))
+        };
+        let before = describe(&mut harness);
+        harness.stream = Stream::open(setup(), config(json!({})), harness.stream.into_blocks()).unwrap().0;
+        prop_assert_eq!(describe(&mut harness), before);
+    }
 }
