@@ -11,6 +11,7 @@
 //! | [`transport`] | Output buffers, WebSocket, S2 |
 //! | [`protocol`] | Parsers, messages, error texts |
 //! | [`subjects`] | Subject syntax, sublists, mappings, permissions |
+//! | [`rates`] | Rate limits of accounts and users |
 //! | [`imports`] | Compiled stream and service imports |
 //! | [`mqtt`] | The MQTT codec and sessions |
 //! | [`monitoring`] | Events, counters and views for the control plane |
@@ -32,6 +33,7 @@ pub mod invariants;
 pub mod monitoring;
 pub mod mqtt;
 pub mod protocol;
+pub mod rates;
 pub mod role_link;
 mod routing;
 mod settings;

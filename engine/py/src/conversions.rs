@@ -9,7 +9,7 @@ use crate::convert::{class, fields, instance, unknown_variant, variant, Converte
 use crate::interface::*;
 
 impl FromPy for handover::Admission {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, mqtt })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, mqtt, rate_limits })) }
 }
 impl FromPy for handover::LeafnodeInfo {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated })) }
@@ -33,6 +33,9 @@ impl FromPy for handover::RouteAccounts {
 }
 impl FromPy for handover::TimeoutOverrides {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { ping_max, write_deadline, write_retry })) }
+}
+impl FromPy for handover::RateReports {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { account, subject, router })) }
 }
 impl FromPy for handover::Settings {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { control_line_max, pending_max, pending_total_max, write_deadline_ns, write_deadline, write_retry, ping_max, sub_tokens_max, trace, trace_headers, trace_body_max, no_stall, match_cache, debug_events, conns_max, routes, gateways, resolves_accounts, siblings })) }
@@ -61,6 +64,9 @@ impl FromPy for handover::ConnKind {
 }
 impl FromPy for handover::ConnectOptions {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { verbose, pedantic, echo, headers, no_responders })) }
+}
+impl FromPy for handover::RateLimit {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { key, messages_per_s, bytes_per_s })) }
 }
 impl FromPy for handover::WsOptions {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { compress, masked_input, binary_only, frame_bytes_max, fragment_compressed, message_bytes_max })) }
@@ -161,12 +167,12 @@ impl FromPy for mqtt::StoredSubscription {
 }
 impl ToPy for views::AccountView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { number, connections, traffic, slow_consumers, sublist, servers } => instance!(py, views.AccountView(number, connections, traffic, slow_consumers, sublist, servers)),
+        Self { number, connections, traffic, slow_consumers, sublist, servers, rate_wait_ns } => instance!(py, views.AccountView(number, connections, traffic, slow_consumers, sublist, servers, rate_wait_ns)),
     } }
 }
 impl ToPy for views::ConnectionView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { cid, account, traffic, stalls, subscriptions, pending_bytes, opened_ns, last_in_ns, rtt_ns, metadata, accept_info } => instance!(py, views.ConnectionView(cid, account, traffic, stalls, subscriptions, pending_bytes, opened_ns, last_in_ns, rtt_ns, metadata, accept_info)),
+        Self { cid, account, traffic, stalls, subscriptions, pending_bytes, opened_ns, last_in_ns, rtt_ns, metadata, accept_info, rate } => instance!(py, views.ConnectionView(cid, account, traffic, stalls, subscriptions, pending_bytes, opened_ns, last_in_ns, rtt_ns, metadata, accept_info, rate)),
     } }
 }
 impl ToPy for views::CountsByKind {
@@ -199,6 +205,11 @@ impl ToPy for views::PendingRequestView {
 impl ToPy for views::PublishOutcome {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self { percent, subject, receivers, requests } => instance!(py, views.PublishOutcome(percent, subject, receivers, requests)),
+    } }
+}
+impl ToPy for views::RateView {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { messages_per_s, bytes_per_s, waited_ns, waiting_since_ns } => instance!(py, views.RateView(messages_per_s, bytes_per_s, waited_ns, waiting_since_ns)),
     } }
 }
 impl ToPy for views::Receiver {

@@ -12,7 +12,9 @@ use pyo3::prelude::*;
 
 use crate::convert::{In, Out};
 use crate::interface::events::Event;
-use crate::interface::handover::{Admission, ListenerConfig, Settings, TimeoutOverrides, WsOptions};
+use crate::interface::handover::{
+    Admission, ListenerConfig, RateLimit, RateReports, Settings, TimeoutOverrides, WsOptions,
+};
 use crate::interface::rule_specs::TraceDestination;
 use crate::interface::views::{
     AccountView, ConnectionView, GatewayAccountView, InterestReport, PendingRequestView, PublishOutcome,
@@ -280,6 +282,21 @@ impl ForwardingEngine {
             event_loop.engine().set_limits(cid, payload_max, subs_max);
             event_loop.engine().close_if_over_subs(cid);
         });
+    }
+
+    /// Replaces a connection's rate limits.
+    fn set_rate_limits(&self, cid: u64, limits: In<Vec<RateLimit>>) {
+        self.submit(move |engine, now_ns| engine.set_rate_limits(cid, limits.0, now_ns));
+    }
+
+    /// Starts to publish this router's demand for rate limits.
+    fn share_rate_limits(&self, reports: In<RateReports>) {
+        self.submit(move |engine, _| engine.share_rate_limits(reports.0));
+    }
+
+    /// Applies the demand for rate limits that another router has published.
+    fn apply_rate_report(&self, report: Vec<u8>) {
+        self.submit(move |engine, now_ns| engine.apply_rate_report(&report, now_ns));
     }
 
     /// Changes a connection's ping and write timeout settings.

@@ -9,9 +9,10 @@ pub mod handover {
     pub use natsfleet_core::connections::{
         Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RemoteServer, RouteAccounts, TimeoutOverrides,
     };
-    pub use natsfleet_core::engine::Settings;
+    pub use natsfleet_core::engine::{RateReports, Settings};
     pub use natsfleet_core::monitoring::AcceptInfo;
     pub use natsfleet_core::protocol::{ConnKind, ConnectOptions};
+    pub use natsfleet_core::rates::RateLimit;
     pub use natsfleet_core::transport::websocket::WsOptions;
     pub use natsfleet_driver::ListenerConfig;
 }
@@ -48,8 +49,8 @@ pub mod mqtt {
 pub mod views {
     pub use natsfleet_core::monitoring::{
         AccountView, ConnectionView, CountsByKind, GatewayAccountView, InterestMode, InterestReport,
-        PendingRequestView, PublishOutcome, Receiver, ServerTraffic, ServiceRequest, SublistStats, SubscriptionPage,
-        SubscriptionView, Totals, Traffic,
+        PendingRequestView, PublishOutcome, RateView, Receiver, ServerTraffic, ServiceRequest, SublistStats,
+        SubscriptionPage, SubscriptionView, Totals, Traffic,
     };
 }
 

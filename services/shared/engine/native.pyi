@@ -10,7 +10,15 @@ from services.shared.engine.archives import JoinSide, Summary
 from services.shared.engine.certificates import CertificatePair
 from services.shared.engine.commands import Command
 from services.shared.engine.events import Event
-from services.shared.engine.handover import Admission, ListenerConfig, Settings, TimeoutOverrides, WsOptions
+from services.shared.engine.handover import (
+    Admission,
+    ListenerConfig,
+    RateLimit,
+    RateReports,
+    Settings,
+    TimeoutOverrides,
+    WsOptions,
+)
 from services.shared.engine.messages import Message, Subscription
 from services.shared.engine.mqtt import Grant, MqttSettings, SessionStart
 from services.shared.engine.operations import ArchiveChunk, DataKey, Operation, PeerId, TierUsage
@@ -181,6 +189,12 @@ class ForwardingEngine:
         """Replaces a connection's permissions and returns the removed subscriptions for logging."""
     def set_limits(self, cid: int, payload_max: int, subs_max: int) -> None:
         """Changes a connection's limits."""
+    def set_rate_limits(self, cid: int, limits: Sequence[RateLimit]) -> None:
+        """Replaces a connection's rate limits."""
+    def share_rate_limits(self, reports: RateReports) -> None:
+        """Starts to publish this router's demand for rate limits."""
+    def apply_rate_report(self, report: bytes) -> None:
+        """Applies the demand for rate limits that another router has published."""
     def set_timeouts(self, cid: int, ping_interval_ns: int, overrides: TimeoutOverrides) -> None:
         """Changes a connection's ping and write timeout settings."""
     def set_peer_permissions(self, cid: int, permissions: CompiledPermissions | None) -> None:

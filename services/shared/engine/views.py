@@ -72,6 +72,21 @@ class AccountView(Struct, frozen=True):
     """Sublist statistics."""
     servers: ServerTraffic = ServerTraffic()
     """The part of `traffic` exchanged with other servers."""
+    rate_wait_ns: int = 0
+    """The total time that its connections have waited for rate limits."""
+
+
+class RateView(Struct, frozen=True):
+    """The lowest rate limits of a connection, and its waits for them."""
+
+    messages_per_s: int
+    """Messages per second; 0 means unlimited."""
+    bytes_per_s: int
+    """Bytes per second; 0 means unlimited."""
+    waited_ns: int
+    """The total length of the waits that have ended."""
+    waiting_since_ns: int | None
+    """When the current wait began."""
 
 
 class ConnectionView(Struct, frozen=True):
@@ -99,6 +114,8 @@ class ConnectionView(Struct, frozen=True):
     """The connection's `Admission::metadata`."""
     accept_info: AcceptInfo | None
     """Set if the engine accepted the connection and its CONNECT has not been accepted yet."""
+    rate: RateView | None = None
+    """Set if the connection has rate limits."""
 
 
 class CountsByKind(Struct, frozen=True):

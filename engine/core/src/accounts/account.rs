@@ -35,6 +35,8 @@ pub struct Account {
     pub(crate) server_traffic: ServerTraffic,
     pub(crate) conns: u32,
     pub(crate) slow_consumers: u64,
+    /// The total time that its connections have waited for rate limits.
+    pub(crate) rate_wait_ns: u64,
     /// Name used in server protocols; empty until the account is registered.
     pub(crate) name: Box<[u8]>,
     /// Index of the pooled route that carries this account; `None` if it is pinned to a dedicated route.
@@ -61,6 +63,7 @@ impl Account {
             server_traffic: ServerTraffic::default(),
             conns: 0,
             slow_consumers: 0,
+            rate_wait_ns: 0,
             name: Box::default(),
             pool_index: None,
             system: false,

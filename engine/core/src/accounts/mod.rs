@@ -183,6 +183,7 @@ impl Accounts {
             slow_consumers: account.slow_consumers,
             sublist: account.sublist_stats(),
             servers: account.server_traffic,
+            rate_wait_ns: account.rate_wait_ns,
         })
     }
 

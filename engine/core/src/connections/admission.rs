@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::connections::identity::RemoteServer;
 use crate::protocol::{ConnKind, ConnectOptions};
+use crate::rates::RateLimit;
 use crate::subjects::permissions::Permissions;
 
 /// The accounts that a route carries.
@@ -106,6 +107,8 @@ pub struct Admission {
     pub natsfleet: bool,
     /// The client speaks MQTT.
     pub mqtt: bool,
+    /// The limits on what the peer publishes.
+    pub rate_limits: Vec<RateLimit>,
 }
 
 impl Default for Admission {
@@ -137,6 +140,7 @@ impl Default for Admission {
             jetstream: false,
             natsfleet: false,
             mqtt: false,
+            rate_limits: Vec::new(),
         }
     }
 }

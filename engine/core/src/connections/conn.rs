@@ -7,13 +7,14 @@ use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
 use crate::connections::link_trace::LinkTrace;
-use crate::monitoring::{AcceptInfo, ConnectionView, Traffic};
+use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
 use crate::protocol::{ConnKind, Message, ReplyMap};
+use crate::rates::{Pace, RateLimit};
 use crate::subjects::permissions::ReplyGrants;
 use crate::transport::outbuf::OutBuf;
 use crate::transport::write_deadline::WriteBatch;
@@ -50,6 +51,8 @@ pub struct Conn {
     pub(crate) link_trace: Option<Box<LinkTrace>>,
     /// Set on MQTT connections, and on the connection through which an account's sessions use JetStream.
     pub(crate) mqtt: Option<Box<Endpoint>>,
+    /// Set on an open connection that has rate limits.
+    pub(crate) pace: Option<Box<Pace>>,
     pub(crate) traffic: Traffic,
     /// Number of times this publisher was stalled by a slow subscriber.
     pub(super) stalls: u64,
@@ -104,6 +107,7 @@ impl Conn {
             gateway: None,
             gateway_replies: None,
             link_trace: None,
+            pace: None,
             traffic: Traffic::default(),
             stalls: 0,
             accept_info: None,
@@ -193,6 +197,18 @@ impl Conn {
         self.paused
     }
 
+    /// Returns true if a rate limit applies to what the peer publishes.
+    #[inline]
+    pub fn is_rate_limited(&self) -> bool {
+        self.pace.is_some()
+    }
+
+    /// Returns true while its next publish waits for `Engine::next_rate_turn`.
+    #[inline]
+    pub fn awaits_turn(&self) -> bool {
+        self.pace.as_ref().is_some_and(|pace| pace.is_waiting())
+    }
+
     /// Returns the pending output, excluding any handed to a writer.
     pub fn out(&self) -> &OutBuf {
         &self.out
@@ -261,5 +277,15 @@ pub(crate) fn to_view(conn: &Conn) -> ConnectionView {
         rtt_ns: conn.rtt_ns,
         metadata: conn.admission.metadata.clone(),
         accept_info: conn.accept_info.clone(),
+        rate: conn.pace.as_ref().map(|pace| RateView {
+            messages_per_s: lowest_rate(conn, |limit| limit.messages_per_s),
+            bytes_per_s: lowest_rate(conn, |limit| limit.bytes_per_s),
+            waited_ns: pace.waited_ns(),
+            waiting_since_ns: pace.waiting_since_ns(),
+        }),
     }
+}
+
+fn lowest_rate(conn: &Conn, rate_of: fn(&RateLimit) -> u64) -> u64 {
+    conn.admission.rate_limits.iter().map(rate_of).filter(|&rate| rate != 0).min().unwrap_or(0)
 }

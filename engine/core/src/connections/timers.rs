@@ -156,7 +156,7 @@ impl Connections {
         let conn = self.slots.get_mut(slot)?;
         if let Some(endpoint) = &conn.mqtt {
             // An MQTT client does the pinging. Its packets are not read while its input is paused.
-            let heard_ns = if conn.paused { now_ns } else { conn.last_in_ns };
+            let heard_ns = if conn.paused || conn.awaits_turn() { now_ns } else { conn.last_in_ns };
             conn.ping_due_ns = if endpoint.silence_max_ns == 0 { 0 } else { heard_ns + endpoint.silence_max_ns };
             return (1..=now_ns).contains(&conn.ping_due_ns).then_some(Timeout::StaleConnection);
         }
@@ -169,7 +169,14 @@ impl Connections {
         if active && !conn.kind.is_server() && rtt_known && conn.pings_out == 0 {
             return None;
         }
-        if activity.is_some_and(|activity| activity.moved_within(interval)) {
+        // The PONG of a publisher that is over its rate waits behind its messages. A client is not even pinged: if it has
+        // closed its socket, its kernel would answer with a reset and discard the messages that it still holds.
+        let is_delayed = conn.pace.as_ref().is_some_and(|pace| pace.has_waited_within(interval, now_ns));
+        if is_delayed && !conn.kind.is_server() {
+            conn.pings_out = 0;
+            return None;
+        }
+        if is_delayed || activity.is_some_and(|activity| activity.moved_within(interval)) {
             conn.pings_out = 0;
         }
         if conn.pings_out + 1 > ping_max {

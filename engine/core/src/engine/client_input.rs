@@ -1,5 +1,6 @@
 //! Parses and dispatches client frames.
 
+use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed};
@@ -26,7 +27,8 @@ pub(crate) enum ConnectCheck {
 impl Engine {
     /// Processes a connection's input from `buffer[base..]`, which must start at a frame boundary.
     ///
-    /// Output may borrow large payloads from `buffer`, so the caller must flush with the same buffer.
+    /// Output may borrow large payloads from `buffer`, so the caller must flush with the same buffer. A
+    /// connection that `awaits_turn` afterwards has stopped before a publish.
     pub fn feed(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
         match self.conns.get(slot) {
             Some(conn) if conn.kind.is_server() => return self.feed_server(slot, buffer, base, now_ns),
@@ -54,10 +56,16 @@ impl Engine {
             ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
             ConnectCheck::Rejected => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
         }
+        let is_rate_limited = self.conns.get(slot).is_some_and(Conn::is_rate_limited);
         while at < buffer.len() {
             at = self.batch.publish(&mut self.conns, &mut self.accounts, &mut self.subs, slot, (buffer, at), &limits);
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
                 Parsed::Frame(frame, used) => {
+                    if is_rate_limited
+                        && matches!(&frame, Frame::Publish(p) if !self.admit_publish(slot, p.body.len(), now_ns))
+                    {
+                        break;
+                    }
                     at += used;
                     self.handle_client_frame(slot, frame, buffer, now_ns);
                     self.run_deferred();

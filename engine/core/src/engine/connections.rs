@@ -17,6 +17,7 @@ impl Engine {
     pub fn open(&mut self, admission: Admission, now_ns: u64) -> u32 {
         let kind = admission.kind;
         let slot = self.conns.insert(&mut self.accounts, &mut self.rng, admission, now_ns);
+        self.apply_rate_limits(slot, now_ns);
         match kind {
             ConnKind::Route | ConnKind::Sibling => {
                 self.routes.attach(&mut self.conns, &self.accounts, &self.leafnodes, slot)
@@ -85,6 +86,7 @@ impl Engine {
         conn.reply_grants = None;
         conn.accept_info = None;
         self.conns.increment_account_conns(&mut self.accounts, slot);
+        self.apply_rate_limits(slot, now_ns);
         if verbose {
             self.conns.send(slot, b"+OK\r\n");
         }
@@ -171,6 +173,7 @@ impl Engine {
             self.conns.send_err(slot, text.as_bytes());
         }
         self.close_mqtt(slot, reason);
+        self.leave_rate_limits(slot);
         let sub_views = self.subs.sub_views_of(&self.conns, slot, CLOSED_SUBS_MAX);
         self.leafnodes.detach(&self.conns, slot);
         self.jetstream.detach(&mut self.conns, slot);

@@ -27,6 +27,7 @@ mod monitoring;
 mod mqtt;
 mod output;
 mod publish;
+mod rate_limits;
 mod remote_interest;
 mod restricted_reads;
 mod server_input;
@@ -50,6 +51,7 @@ pub use crate::settings::Settings;
 
 pub use api_requests::LocalServer;
 pub use client_input::FeedResult;
+pub use rate_limits::RateReports;
 
 /// The sans-IO state machine that parses input, routes messages and queues output.
 #[derive(Debug)]
@@ -67,6 +69,7 @@ pub struct Engine {
     /// Role link state, used in a jetstream_node.
     router: RouterLink,
     holds: Holds,
+    rates: rate_limits::RateLimits,
     mqtt: mqtt::Mqtt,
     batch: BatchPublisher,
     rng: Rng,
@@ -99,6 +102,7 @@ impl Engine {
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
             holds: Holds::default(),
+            rates: Default::default(),
             mqtt: mqtt::Mqtt::default(),
             batch: BatchPublisher::default(),
             rng: Rng::new(seed),

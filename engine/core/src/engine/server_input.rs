@@ -28,7 +28,7 @@ impl Engine {
             payload_max: conn.admission.payload_max,
             headers: true,
         };
-        let dialect = conn.dialect();
+        let (dialect, is_rate_limited) = (conn.dialect(), conn.is_rate_limited());
         match self.require_connect(slot, buffer.get(base)) {
             ConnectCheck::Proceed => {}
             ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
@@ -41,6 +41,11 @@ impl Engine {
                 Parsed::Frame(frame, used) => {
                     if dialect == Dialect::Gateway && self.awaits_account(slot, &frame) {
                         need = 0;
+                        break;
+                    }
+                    if is_rate_limited
+                        && matches!(&frame, Frame::Message(m) if !self.admit_publish(slot, m.body.len(), now_ns))
+                    {
                         break;
                     }
                     if self.conns.settings().trace && dialect != Dialect::RoleLink {

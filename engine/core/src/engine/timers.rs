@@ -14,6 +14,7 @@ impl Engine {
             self.jetstream.next_due_ns(),
             self.router.next_due_ns(),
             self.holds.next_due_ns(),
+            self.rates.table.next_due_ns(),
             self.next_mqtt_due_ns(),
         ]
         .into_iter()
@@ -50,6 +51,7 @@ impl Engine {
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);
         self.tick_holds(now_ns);
+        self.tick_rate_limits(now_ns);
     }
 
     /// Replaces a connection's ping interval and overrides, and reschedules its timer.

@@ -10,5 +10,5 @@ pub use message_trace::{TraceIngress, TraceOrigin, TraceStep, TracedConn};
 pub use totals::{CountsByKind, ServerTraffic, Totals, Traffic};
 pub use views::{
     AcceptInfo, AccountView, ConnectionView, GatewayAccountView, InterestMode, InterestReport, PendingRequestView,
-    PublishOutcome, Receiver, ServiceRequest, SublistStats, SubscriptionPage, SubscriptionView,
+    PublishOutcome, RateView, Receiver, ServiceRequest, SublistStats, SubscriptionPage, SubscriptionView,
 };

@@ -108,6 +108,22 @@ pub struct ConnectionView {
     pub metadata: Box<[u8]>,
     /// Set if the engine accepted the connection and its CONNECT has not been accepted yet.
     pub accept_info: Option<Box<AcceptInfo>>,
+    // The remaining fields are optional in Python.
+    /// Set if the connection has rate limits.
+    pub rate: Option<RateView>,
+}
+
+/// The lowest rate limits of a connection, and its waits for them.
+#[derive(Debug, Clone, Copy)]
+pub struct RateView {
+    /// Messages per second; 0 means unlimited.
+    pub messages_per_s: u64,
+    /// Bytes per second; 0 means unlimited.
+    pub bytes_per_s: u64,
+    /// The total length of the waits that have ended.
+    pub waited_ns: u64,
+    /// When the current wait began.
+    pub waiting_since_ns: Option<u64>,
 }
 
 /// A subscription, for connz and subsz.
@@ -145,6 +161,8 @@ pub struct AccountView {
     // The remaining fields are optional in Python.
     /// The part of `traffic` exchanged with other servers.
     pub servers: ServerTraffic,
+    /// The total time that its connections have waited for rate limits.
+    pub rate_wait_ns: u64,
 }
 
 /// A service import request that awaits a response.

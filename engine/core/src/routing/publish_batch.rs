@@ -4,8 +4,9 @@
 //! each message to the receivers.
 //!
 //! Output, counters and limits are the same as on the per-message path. That path still handles reply subjects,
-//! headers, queue groups, remote servers, service imports, backlogged receivers, deny filters and auto-unsubscribe. It
-//! also handles connections with several matching subscriptions, whose messages must stay interleaved.
+//! headers, queue groups, remote servers, service imports, backlogged receivers, deny filters, auto-unsubscribe and
+//! rate limits. It also handles connections with several matching subscriptions, whose messages must stay
+//! interleaved.
 
 use crate::accounts::Accounts;
 use crate::connections::{Conn, Connections, Subscriptions, YIELD_BYTES};
@@ -77,7 +78,7 @@ impl BatchPublisher {
             return None;
         }
         let plain = conn.kind == ConnKind::Client && conn.gateway_replies.is_none() && !conn.admission.options.verbose;
-        if !plain || conns.settings().trace || conns.settings().no_stall {
+        if !plain || conn.is_rate_limited() || conns.settings().trace || conns.settings().no_stall {
             return None;
         }
         let account = accounts.get(conn.admission.account)?;

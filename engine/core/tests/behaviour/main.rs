@@ -8,6 +8,7 @@ mod interest_query;
 mod leafnodes;
 mod publish_batch;
 mod queue_rerouting;
+mod rate_limits;
 mod role_link;
 mod route_pool;
 mod route_reload;

@@ -9,6 +9,7 @@ use crate::net::input_blocks::Input;
 use crate::net::socket::Phase;
 use crate::net::timeouts::{CLOSE_FLUSH_NS, LINGER_NS};
 use crate::sys::{discard, shutdown_write};
+use crate::transport::layers::Disconnect;
 
 impl EventLoop {
     /// Advances the teardown of a connection that the core has closed.
@@ -39,6 +40,18 @@ impl EventLoop {
             }
             Phase::Flushing => {}
         }
+    }
+
+    /// Closes a connection that a layer has ended, unless a rate limit still delays input that came before.
+    pub(super) fn disconnect(&mut self, slot: u32, disconnect: Disconnect) {
+        let is_rate_limited = self.engine.conn(slot).is_some_and(|conn| conn.is_rate_limited());
+        if let Some(io) = self.socket(slot).filter(|io| is_rate_limited && io.read_paused) {
+            io.disconnect = Some(Box::new(disconnect));
+            return;
+        }
+        // Flush the close frame or alert queued in `wire` before closing.
+        self.engine.connection_lost(slot, disconnect.reason, &disconnect.detail);
+        self.flush_all(Input::NONE);
     }
 
     /// Shuts down the write side and waits briefly for the peer to close. Input is not read meanwhile, because that
@@ -95,8 +108,15 @@ impl EventLoop {
     }
 
     /// Closes a connection after a write error. If the peer sent input and then disconnected, the close reason is the
-    /// one that a read would have produced.
+    /// one that a read would have produced. A client with rate limits is closed by the read that finds the end of its input.
     pub(super) fn write_failed(&mut self, slot: u32, error: &io::Error) {
+        let is_gone = matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe);
+        if is_gone && self.engine.keep_for_delayed_input(slot) {
+            if let Some(io) = self.socket(slot) {
+                io.wants_write = false;
+            }
+            return self.update_poll_interest(slot);
+        }
         let has_input = self.engine.conn(slot).is_some_and(|conn| conn.has_received_data());
         let Some(io) = self.socket(slot) else { return };
         let reason = match error.kind() {

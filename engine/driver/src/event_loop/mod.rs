@@ -7,6 +7,7 @@ mod accept;
 mod backpressure;
 mod close;
 mod flush;
+mod rate_limits;
 mod read_ahead;
 pub(crate) mod shared;
 mod spin;
@@ -43,7 +44,7 @@ use crate::net::listener::Listener;
 use crate::net::socket::{Phase, Socket};
 use crate::net::timeouts::stall_ns;
 use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
-use crate::transport::layers::{CodecScratch, Disconnect, Layers};
+use crate::transport::layers::{CodecScratch, Layers};
 
 /// Maximum number of readiness events per iteration.
 const BATCH: usize = 256;
@@ -235,6 +236,7 @@ impl EventLoop {
         for cid in self.engine.take_resumed() {
             self.resume_cid(cid);
         }
+        self.serve_turns();
     }
 
     fn set_timer(&mut self, slot: u32, after_ns: u64) {
@@ -305,7 +307,10 @@ impl EventLoop {
         }
         self.update_poll_interest(slot);
         self.process_buffered(slot);
-        if self.socket(slot).and_then(|io| io.layers.as_ref()).is_some_and(|layers| layers.has_backlog()) {
+        let Some(io) = self.socket(slot).filter(|io| !io.read_paused) else { return };
+        if let Some(disconnect) = io.disconnect.take() {
+            self.disconnect(slot, *disconnect);
+        } else if io.layers.as_ref().is_some_and(|layers| layers.has_backlog()) {
             self.process_layered(slot, &mut []);
         }
     }
@@ -499,12 +504,7 @@ impl EventLoop {
                         return;
                     }
                 }
-                Err(Disconnect { reason, detail }) => {
-                    // Flush the close frame or alert queued in `wire` before closing.
-                    self.engine.connection_lost(slot, reason, &detail);
-                    self.flush_all(Input::NONE);
-                    return;
-                }
+                Err(disconnect) => return self.disconnect(slot, disconnect),
             }
         }
     }
@@ -559,7 +559,8 @@ impl EventLoop {
                 break;
             }
         }
-        let paused = self.engine.conn(slot).is_some_and(|conn| conn.paused());
+        let (paused, awaits_turn) =
+            self.engine.conn(slot).map_or((false, false), |conn| (conn.paused(), conn.awaits_turn()));
         let now_ns = self.now_ns;
         let Some(io) = self.socket(slot) else { return };
         if io.phase != Phase::Open {
@@ -585,6 +586,8 @@ impl EventLoop {
             }
         } else if throttled != Throttled::default() {
             self.throttle(slot, throttled);
+        } else if awaits_turn {
+            self.await_turn(slot);
         } else {
             self.hold_publisher(slot, input.len());
         }

@@ -59,6 +59,11 @@ impl ReadBudget {
         self.read_bytes.min(limit).min(slice_bytes)
     }
 
+    /// Returns to the read size of a new connection.
+    pub(crate) fn restart(&mut self) {
+        self.read_bytes = READ_BYTES_INITIAL;
+    }
+
     /// Applies the minimum slice of the link to the jetstream_node.
     pub(crate) fn widen_for_link(&mut self) {
         self.slice_bytes = self.slice_bytes.max(LINK_SLICE_BYTES_MIN);

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use crate::net::fairness::ReadBudget;
-use crate::transport::layers::Layers;
+use crate::transport::layers::{Disconnect, Layers};
 
 /// The lifecycle state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub(crate) struct Socket {
     pub deregistered: bool,
     /// The socket returned `ECONNRESET`, which the kernel reports only once.
     pub was_reset: bool,
+    /// A layer has ended the connection, which takes effect after the input that a rate limit delays.
+    pub disconnect: Option<Box<Disconnect>>,
 }
 
 impl Socket {
@@ -67,6 +69,7 @@ impl Socket {
             watched_write: false,
             deregistered: false,
             was_reset: false,
+            disconnect: None,
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::engine::{Engine, FeedResult};
 use crate::monitoring::Direction;
 use crate::mqtt::codec::encode::{filter_ack, PING_RESPONSE, SUBACK};
-use crate::mqtt::codec::{next_packet, reason, Decoded, Packet, PacketError, Subscribe};
+use crate::mqtt::codec::{next_packet, reason, Decoded, Packet, PacketError, Publish, Subscribe};
 use crate::mqtt::endpoint::Phase;
 use crate::mqtt::session::SubscriptionLimits;
 use crate::protocol::errors::CloseReason;
@@ -12,6 +12,11 @@ use crate::protocol::errors::CloseReason;
 const CONNECT_BYTES_MAX: usize = 256 << 10;
 /// A packet may exceed the maximum payload by this much, which leaves room for any topic.
 const OVERHEAD_BYTES_MAX: usize = 65 << 10;
+
+/// Returns the size that counts towards a rate limit. Properties become headers, so they count too.
+fn published_bytes(publish: &Publish<'_>) -> usize {
+    publish.properties.encoded_bytes() + publish.payload.len()
+}
 
 impl Engine {
     /// Like `feed`, for an MQTT connection.
@@ -23,7 +28,7 @@ impl Engine {
                 at = buffer.len();
                 break 1;
             };
-            let cid = conn.admission.cid;
+            let (cid, is_rate_limited) = (conn.admission.cid, conn.is_rate_limited());
             let endpoint = conn.mqtt.as_ref().filter(|endpoint| endpoint.phase != Phase::AwaitingConnect);
             let version = endpoint.map(|endpoint| endpoint.format.version);
             let payload_max = usize::try_from(conn.admission.payload_max).unwrap_or(usize::MAX);
@@ -38,6 +43,11 @@ impl Engine {
             let bytes_max = version.map_or(CONNECT_BYTES_MAX, |_| payload_max.saturating_add(OVERHEAD_BYTES_MAX));
             let outcome = match next_packet(input, version, bytes_max) {
                 Decoded::Packet(packet, used) => {
+                    if is_rate_limited
+                        && matches!(&packet, Packet::Publish(p) if !self.admit_publish(slot, published_bytes(p), now_ns))
+                    {
+                        break 1;
+                    }
                     if self.conns.settings().trace {
                         self.conns.trace_packet(slot, Direction::In, input);
                     }

@@ -40,6 +40,10 @@ pub enum Value<'a> {
 pub struct Properties<'a>(&'a [u8]);
 
 impl<'a> Properties<'a> {
+    pub(crate) fn encoded_bytes(self) -> usize {
+        self.0.len()
+    }
+
     /// Reads a list that may have user properties and each of `allowed` once.
     #[inline]
     pub(crate) fn read(reader: &mut Reader<'a>, allowed: &[u8]) -> Result<Self, PacketError> {

@@ -1,0 +1,50 @@
+//! What a connection with rate limits remembers.
+
+/// A connection's state under one limit.
+#[derive(Debug)]
+pub(super) struct Membership {
+    pub bucket: u32,
+    /// What is left of its turn, as the time in which the bucket earns that many tokens.
+    pub turn_s: f64,
+}
+
+/// The limits that a connection is under, and its waits for them.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    pub(super) memberships: Vec<Membership>,
+    /// Identifies its place in a queue; 0 unless it waits.
+    pub(super) ticket: u64,
+    /// When the current wait began, or else when the last one ended.
+    pub(super) changed_ns: u64,
+    /// The total length of the waits that have ended.
+    pub(super) waited_ns: u64,
+}
+
+impl Pace {
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.ticket != 0
+    }
+
+    /// Returns when the current wait began.
+    pub(crate) fn waiting_since_ns(&self) -> Option<u64> {
+        self.is_waiting().then_some(self.changed_ns)
+    }
+
+    pub(crate) fn waited_ns(&self) -> u64 {
+        self.waited_ns
+    }
+
+    /// Returns true if the connection waited at some time in the last `period_ns`.
+    pub(crate) fn has_waited_within(&self, period_ns: u64, now_ns: u64) -> bool {
+        self.is_waiting() || (self.changed_ns != 0 && now_ns.saturating_sub(self.changed_ns) < period_ns)
+    }
+
+    /// Ends the current wait and returns its length.
+    pub(crate) fn end_wait(&mut self, now_ns: u64) -> u64 {
+        let Some(since_ns) = self.waiting_since_ns() else { return 0 };
+        let length_ns = now_ns.saturating_sub(since_ns);
+        (self.ticket, self.changed_ns) = (0, now_ns);
+        self.waited_ns += length_ns;
+        length_ns
+    }
+}
