@@ -27,6 +27,7 @@ from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
+from services.router.connections.user_counts import UserCounts
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
@@ -40,17 +41,18 @@ from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
 from services.shared.telemetry.log import About, Level, Logger
 
-ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8
+_ROUTER_ID_BYTES: Final = 6
+ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8 + _ROUTER_ID_BYTES
 CIDS_PER_ROUTER: Final = 10**12
 
 
 def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     """Build the core and open the plain client listener. Raise ValueError for invalid options.
 
-    `entropy` is `ENTROPY_BYTES` secure random bytes, used for the synthetic user's secret and the engine's seed.
+    `entropy` is `ENTROPY_BYTES` secure random bytes, for the synthetic user's secret, the engine's seed and the router's ID.
     """
     secret = base64.b32encode(entropy[:SYNTHETIC_SECRET_CHARS])[:SYNTHETIC_SECRET_CHARS].decode()
-    seed = int.from_bytes(entropy[SYNTHETIC_SECRET_CHARS:ENTROPY_BYTES])
+    seed = int.from_bytes(entropy[SYNTHETIC_SECRET_CHARS:-_ROUTER_ID_BYTES])
     identity, ports, commit = plan.identity, plan.ports, plan.git_commit
 
     def compile(options: Options, advertised: AdvertisedCluster) -> RouterConfig:
@@ -92,7 +94,9 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
     imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
-    logins = Logins(engine, log, wall_ns=time.time_ns)
+    logins = Logins(
+        engine, log, wall_ns=time.time_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
+    )
     connect_handler = ConnectHandler(
         engine=engine,
         logins=logins,

@@ -12,6 +12,7 @@ from services.router.auth.logins import Logins
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.counts import ConnectionCounts
+from services.router.connections.user_counts import UserCounts
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
@@ -57,7 +58,7 @@ class SteppedRouter:
         permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self.connect_handler = ConnectHandler(
             engine=self.engine,
-            logins=Logins(self.engine, log, wall_ns=lambda: 0),
+            logins=Logins(self.engine, log, wall_ns=lambda: 0, user_counts=UserCounts(0)),
             config=compiled,
             numbers=numbers,
             permission_cache=permissions,

@@ -184,6 +184,9 @@ def _collect_accounts(views: Views) -> Iterator[Metric]:
         yield build_metric("counter", f"natsfleet_account_{name}_total", f"{help_text} in an account.", samples)
     slow = [(labels, row["slow_consumers"]) for labels, row in rows]
     yield build_metric("counter", "natsfleet_account_slow_consumers_total", "Slow consumers in an account.", slow)
+    waits = [(labels, row.get("rate_wait_ns", 0) / 1e9) for labels, row in rows]
+    help_text = "Time that the connections of an account have waited for rate limits."
+    yield build_metric("counter", "natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
 
 
 def _collect_routes(views: Views) -> Iterator[Metric]:

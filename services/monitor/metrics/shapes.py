@@ -57,7 +57,8 @@ _ACCOUNT_STATISTICS: Final = record(
         **dict.fromkeys(("acc", "name"), text),
         **dict.fromkeys(("sent", "received"), _MESSAGES_AND_BYTES),
         **numbers("conns", "total_conns", "leafnodes", "num_subscriptions", "slow_consumers"),
-    }
+    },
+    rate_wait_ns=number,
 )
 _ROUTE: Final = record({"remote_name": text, **numbers("rid", "pending_size"), **_TRAFFIC}, account=text, rtt=_RTT)
 _GATEWAY_CONNECTION: Final = record(

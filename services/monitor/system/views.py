@@ -45,6 +45,13 @@ class Statistics(Struct, frozen=True):
     jetstream: JetStreamUsage | None = None
 
 
+class RateLimit(Struct, frozen=True):
+    max_msgs_per_sec: int = 0
+    max_bytes_per_sec: int = 0
+    waiting: bool = False
+    waited_ns: int = 0
+
+
 class Peer(Struct, frozen=True, kw_only=True):
     """What all kinds of connections have."""
 
@@ -57,6 +64,11 @@ class Peer(Struct, frozen=True, kw_only=True):
     out_bytes: int = 0
     subscriptions: int = 0
     subscriptions_list: list[str] = []
+    rate_limit: RateLimit | None = None
+
+    @property
+    def rate_wait_ns(self) -> int:
+        return self.rate_limit.waited_ns if self.rate_limit else 0
 
     @property
     def address(self) -> str:
@@ -115,6 +127,7 @@ class AccountStatistics(Struct, frozen=True):
     leafnodes: int = 0
     num_subscriptions: int = 0
     slow_consumers: int = 0
+    rate_wait_ns: int = 0
     sent: Volume = Volume()
     received: Volume = Volume()
 

@@ -114,10 +114,15 @@ def check_connection_limit(authorized: Authorized, *, connections: int) -> Rejec
     limit = authorized.account.max_connections
     if limit < 0 or connections < limit:
         return None
+    return reject_over_limit(authorized, log_text=errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED)
+
+
+def reject_over_limit(authorized: Authorized, *, log_text: str) -> Rejected:
+    """Reject a connection that is one too many, with the error after which client libraries try again."""
     return Rejected(
         err_text=errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED,
         close_reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED,
-        log_text=errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED,
+        log_text=log_text,
         identity=authorized.identity,
         account=authorized.account,
         proxy_key=authorized.proxy_key,

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from services.router.auth.errors import AuthConfigError
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
+from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
 from services.shared.identity.distinguished_names import DistinguishedName, parse_name
 from services.shared.identity.errors import NameSyntaxError
 from services.shared.identity.passwords import is_bcrypt
@@ -92,6 +93,8 @@ class Account(Struct, frozen=True, kw_only=True):
     max_subscriptions: int = UNLIMITED
     max_payload_bytes: int = UNLIMITED
     max_leafnodes: int = UNLIMITED
+    rates: Rates = NO_RATES
+    per_user: UserUsage = NO_USER_USAGE
     is_system: bool = False
     has_callout: bool = False
     claims: AccountClaims | None = None
@@ -119,6 +122,7 @@ class User(Struct, frozen=True, kw_only=True):
     proxy_required: bool = False
     certificate_only: bool = False
     credentials: JwtCredentials | None = None
+    usage: UserUsage = NO_USER_USAGE
 
     __repr__ = repr_without("secret")
 
@@ -256,6 +260,8 @@ def _account(account: AccountOptions, *, is_system: bool) -> Account:
         max_subscriptions=limits.max_subscriptions,
         max_payload_bytes=limits.max_payload_bytes,
         max_leafnodes=limits.max_leafnodes,
+        rates=limits.rates,
+        per_user=limits.per_user,
         is_system=is_system,
         has_callout=account.claims is not None and account.claims.authorization is not None,
         claims=account.claims,
@@ -296,6 +302,7 @@ def _user(user: UserOptions, *, account: str, mapped_types: frozenset[Connection
         connection_types=types,
         proxy_required=user.proxy_required,
         certificate_only=mappable and not user.nkey and not user.password,
+        usage=user.usage,
     )
 
 

@@ -14,6 +14,7 @@ from msgspec import Struct
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
 from services.router.auth.user_template import expand_template
 from services.router.auth.verified_jwts import VerifiedJwts
+from services.shared.config.jwt.limit_tags import tagged_user_usage
 from services.shared.config.options.accounts import AccountClaims
 from services.shared.identity import revocations
 from services.shared.identity.errors import ClaimsError
@@ -115,6 +116,7 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
             permissions=limits.permissions or account_claims.permissions,
             connection_types=_connection_types(limits),
             proxy_required=limits.proxy_required,
+            usage=tagged_user_usage(claims.tags),
             credentials=JwtCredentials(
                 jwt=jwt,
                 issuer=claims.issuer,

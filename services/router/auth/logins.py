@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect
+from services.router.auth.authenticate import AuthContext, authenticate, authenticate_without_connect, reject_over_limit
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import AuthDirectory
 from services.router.auth.result import (
@@ -25,8 +25,17 @@ from services.router.auth.result import (
     PendingAuth,
     Rejected,
 )
+from services.router.auth.usage_limits import (
+    USER_CONNECTIONS_EXCEEDED,
+    has_usage_limits,
+    rate_limits,
+    user_key,
+    user_usage,
+)
+from services.router.connections.user_counts import Opened, UserCounts
 from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
+from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.router.auth.expiry_queue import ExpiryQueue
@@ -108,12 +117,17 @@ class Logins:
     `waits` is set once the event loop runs. `expiries` is set in operator mode and with auth callout.
     """
 
-    __slots__ = ("_engine", "_log", "expiries", "is_unconfirmed", "waits", "wall_ns")
+    __slots__ = ("_engine", "_log", "expiries", "has_usage_limits", "is_unconfirmed", "user_counts", "waits", "wall_ns")
 
-    def __init__(self, engine: ForwardingEngine, log: Logger, *, wall_ns: Callable[[], int]) -> None:
+    def __init__(
+        self, engine: ForwardingEngine, log: Logger, *, wall_ns: Callable[[], int], user_counts: UserCounts
+    ) -> None:
         self._engine = engine
         self._log = log
         self.wall_ns = wall_ns
+        self.user_counts = user_counts
+        self.has_usage_limits = False
+        """Whether any connection has had a rate limit or a user's connection limit."""
         self.waits: Waits | None = None
         self.is_unconfirmed: Callable[[str], bool] = lambda account: False
         """Whether logins to a loaded account still have to wait for other servers."""
@@ -142,13 +156,37 @@ class Logins:
 
     def finish(self, login: Login, result: Authorized | Rejected) -> None:
         """Admit or reject the connection. There must be no wait between `decide` and this call."""
-        rejected = login.admit(result) if isinstance(result, Authorized) else result
+        cid = login.client.cid
+        rejected = (
+            result if isinstance(result, Rejected) else self._check_user_limit(cid, result) or login.admit(result)
+        )
         if warning := (result if rejected is None else rejected).warning:
             self._log.warn(warning)
         if rejected is not None:
             self._reject(login, rejected)
         elif isinstance(result, Authorized):
-            self.schedule_expiry(login.client.cid, result)
+            self.schedule_expiry(cid, result)
+            self._count(cid, result, started_ns=self.wall_ns())
+
+    def _check_user_limit(self, cid: int, authorized: Authorized) -> Rejected | None:
+        limit = user_usage(authorized).max_connections
+        if limit < 0 or self.user_counts.count(user_key(authorized), without_cid=cid) < limit:
+            return None
+        text = f"{USER_CONNECTIONS_EXCEEDED} - User {quote(authorized.identity.user_id)} may have {limit}"
+        return reject_over_limit(authorized, log_text=text)
+
+    def update_usage_limits(self, cid: int, authorized: Authorized, *, started_ns: int) -> None:
+        """Apply the rate limits and the user's connection limit that a reload has given an established connection."""
+        self._count(cid, authorized, started_ns=started_ns)
+        if self.has_usage_limits:
+            self._engine.set_rate_limits(cid, rate_limits(authorized))
+
+    def _count(self, cid: int, authorized: Authorized, *, started_ns: int) -> None:
+        self.has_usage_limits |= has_usage_limits(authorized)
+        if (limit := user_usage(authorized).max_connections) < 0:
+            self.user_counts.remove(cid)
+        else:
+            self.user_counts.add(Opened(cid, user_key(authorized), started_ns), limit=limit)
 
     def schedule_expiry(self, cid: int, authorized: Authorized) -> None:
         """Close the connection when its credentials expire, if they do."""
@@ -157,6 +195,7 @@ class Logins:
 
     def on_closed(self, cid: int) -> None:
         """Forget a closed connection, and end any wait of its login."""
+        self.user_counts.remove(cid)
         if self.waits is not None:
             self.waits.cancel(cid)
         if self.expiries is not None:

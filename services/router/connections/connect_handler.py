@@ -27,6 +27,7 @@ from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login, Logins
 from services.router.auth.result import REDACTED, Authorized, Delegate, Rejected, UserIdentity
+from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.connections.client_details import describe_client
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
@@ -168,7 +169,7 @@ class ConnectHandler:
     def _initial_handover(self, client: PendingClient) -> Admission:
         """Build the handover for a new client, with a CONNECT deadline if authentication is required.
 
-        A client that may skip CONNECT but counts against an account limit or needs an auth callout is reported by the
+        A client that may skip CONNECT but counts against a limit or needs an auth callout is reported by the
         engine on its first frame.
         """
         if client.listener is ListenerKind.MQTT:
@@ -176,7 +177,7 @@ class ConnectHandler:
             return replace(UNAUTHENTICATED, cid=client.cid, auth_timeout_ns=timeout_ns, mqtt=True)
         result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
         authorized = isinstance(result, Authorized | Delegate)
-        if isinstance(result, Authorized) and result.account.max_connections < 0:
+        if isinstance(result, Authorized) and result.account.max_connections < 0 and not has_usage_limits(result):
             rule = self._no_auth_rule(result) if result.user is None else None
             return replace(
                 self._build_handover(client, DEFAULT_CONNECT_OPTIONS, result),
@@ -328,6 +329,7 @@ class ConnectHandler:
             system=account.is_system,
             auth_timeout_ns=None,
             mqtt=client.listener is ListenerKind.MQTT,
+            rate_limits=rate_limits(authorized),
             client_info=config.client_info(
                 replace(client, connect_options=connect_options), account=account.name, user=authorized.identity.user_id
             ),

@@ -19,6 +19,7 @@ from services.router.auth.errors import MalformedConnectError
 from services.router.auth.logins import Login
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, ConnectionLimits, Rejected
+from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.admission import check_leafnode, reject_leafnode
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.outbound_handshake import LeafFailed
@@ -137,6 +138,10 @@ class LeafConnectHandler:
                     self._disconnect(cid, reason, text, log_text)
                 case _:
                     assert_never(outcome)
+            if not isinstance(outcome, Close) and (kept := self.registry.find(cid)) is not None:
+                # Also after `Keep`, which does not look at the account of an anonymous leafnode.
+                current = self._bind_account(self._authorized[cid])
+                self._logins.update_usage_limits(cid, current, started_ns=kept.started_ns)
 
     def _reauthorize(self, cid: int, *, before: Authorized, after: Authorized) -> None:
         if after.permissions != before.permissions:
@@ -349,6 +354,7 @@ class LeafConnectHandler:
         if (rejected := self._validate(pending, connect, authorized)) is not None:
             return rejected
         self._authorized[pending.cid] = authenticated
+        self._logins.has_usage_limits |= has_usage_limits(authorized)
         account = authorized.account
         peer = LeafPeer(
             cid=pending.cid,
@@ -430,6 +436,7 @@ class LeafConnectHandler:
             options=ProtocolOptions(headers=connect.headers and self.directory.headers_supported),
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
+            rate_limits=rate_limits(authorized),
             first_pong_info=info,
             system=account.is_system,
             auth_timeout_ns=None,

@@ -185,6 +185,7 @@ class Reloader:
         )
         self._engine.set_metadata(cid, metadata.with_authorization(authorized).encode())
         self._connect_handler.logins.schedule_expiry(cid, authorized)
+        self._connect_handler.logins.update_usage_limits(cid, authorized, started_ns=metadata.started_ns)
         for removed in self._engine.set_permissions(cid, self._permission_cache.get(authorized.permissions)):
             user = metadata.user
             self._log.info(

@@ -295,8 +295,9 @@ class RouterEndpoints:
             subjects = {cid: list[str]() for cid in peers}
             for sub in sources.engine.subscriptions(list(peers)):
                 subjects[sub.cid].append(sub.subject.decode(errors="replace"))
+        engine_ns = sources.engine.now_ns()
         leafs = [
-            leafz.describe_leaf(peers[view.cid], view, mode=mode, subjects=subjects.get(view.cid))
+            leafz.describe_leaf(peers[view.cid], view, mode=mode, subjects=subjects.get(view.cid), engine_ns=engine_ns)
             for view, mode in zip(views, modes, strict=True)
         ]
         return leafz.Leafz(

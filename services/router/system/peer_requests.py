@@ -22,7 +22,7 @@ class PeerRequests:
 
     def __init__(self, system_client: SystemClient, *, account: int, server_id: str, inbox: str, log: Logger) -> None:
         self._system_client = system_client
-        self._account = account
+        self.account: Final = account
         self._inbox = inbox
         self._log = log
         self._handlers: dict[int, Callable[[Delivery], None]] = {}
@@ -35,7 +35,7 @@ class PeerRequests:
         """Pass the messages on `subject` to `handler`."""
         tag = FIRST_TAG + len(self._handlers)
         self._handlers[tag] = handler
-        self._system_client.subscribe(account=self._account, subject=subject, tag=tag)
+        self._system_client.subscribe(account=self.account, subject=subject, tag=tag)
 
     def subscribe(self, subject: str, handler: Callable[[bytes], None]) -> None:
         """Pass the payloads on `subject` to `handler`, in order with all other messages."""
@@ -54,10 +54,10 @@ class PeerRequests:
         return handler is not None
 
     def send(self, subject: str, body: bytes, *, reply: str) -> None:
-        self._system_client.publish(account=self._account, subject=subject.encode(), reply=reply.encode(), body=body)
+        self._system_client.publish(account=self.account, subject=subject.encode(), reply=reply.encode(), body=body)
 
     def respond(self, request: Delivery, body: bytes) -> None:
-        self._system_client.publish(account=self._account, subject=request.reply, body=body)
+        self._system_client.publish(account=self.account, subject=request.reply, body=body)
 
     async def gather(
         self, subject: str, body: bytes, *, timeout_s: float, is_last: Callable[[bytes], bool]

@@ -166,6 +166,7 @@ class SystemService:
                 nursery.start_soon(self._run_heartbeat, name="system events")
         self._serve_accounts()
         self._track_servers(self._accounts)
+        self._limits.usage.prepare_for(self._accounts)
         self._listen_for_latency(self._accounts)
         return number
 
@@ -363,6 +364,7 @@ class SystemService:
     def _apply_limits(self, changed: Collection[str]) -> None:
         self._accounts = self._connect_handler.config.directory.accounts
         self._track_servers(changed)
+        self._limits.usage.prepare_for(changed)
         self._limits.apply(changed)
 
     def _serve_accounts(self, names: Collection[str] | None = None) -> None:

@@ -25,6 +25,12 @@ META_GROUP: Final = f"{CLUSTER_PREFIX}META"
 LOAD_ACCOUNT: Final = f"{CLUSTER_PREFIX}ACCOUNTS.LOAD"
 """Has all jetstream_nodes load the account in the payload. Each meta leader then answers with `loaded_response`."""
 
+RATE_DEMAND: Final = f"{CLUSTER_PREFIX}LIMITS.RATES"
+"""Each router's demand for rate limits, in the engine's format. Another format needs another subject."""
+
+USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
+"""Each router's connections of users that have a connection limit."""
+
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final, NamedTuple
 
 from services.monitor.console.pages.context import Context, NotFoundError
@@ -18,6 +19,7 @@ _COUNTS: Final = (
     Column("Messages received", "received", True),
     Column("Messages sent", "sent", True),
     Column("Slow consumers", "slow", True),
+    Column("Rate limit wait (s)", "rate_wait", True),
 )
 
 
@@ -42,6 +44,7 @@ async def _sum_accounts(context: Context, only: str = "") -> list[_Account]:
                 row.received.msgs,
                 row.sent.msgs,
                 row.slow_consumers,
+                math.ceil(row.rate_wait_ns / 1e9),
             )
             counts[:] = map(sum, zip(counts, values, strict=True))
     return [each for each in sums.values() if only in ("", each.id)]
@@ -66,6 +69,7 @@ async def account(context: Context) -> Page:
     if not name or not (found := await _sum_accounts(context, name)):
         raise NotFoundError(f"No running server has loaded an account {name}.")
     links = {"Connections": link("connections", account=name), "Leafnodes": link("leafnodes", account=name)}
+    links["Rate limit wait (s)"] = link("connections", account=name, sort="rate_wait")
     facts: dict[str, Value] = {
         column.title: Cell(f"{count:,}", links.get(column.title, ""))
         for column, count in zip(_COUNTS, found[0].counts, strict=True)

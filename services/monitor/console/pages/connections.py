@@ -22,9 +22,9 @@ from services.monitor.console.pages.layout import (
     link,
 )
 from services.monitor.console.pages.streams import CONSUMER_COLUMNS, MQTT_OWNER, consumer_row, find_stream
-from services.monitor.formatting import format_bytes, format_count
+from services.monitor.formatting import format_bytes, format_count, format_duration
 from services.monitor.system.client import ServerRef
-from services.monitor.system.views import Connection, Connz, Peer
+from services.monitor.system.views import Connection, Connz, Peer, RateLimit
 from services.shared.system.stream_lists import StreamzOptions
 from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 
@@ -33,7 +33,13 @@ SORTED_MAX: Final = 1_000
 CLOSED_MAX: Final = 500
 SUBJECTS_MAX: Final = 200
 _CLOSED: Final = 1
-_ORDERS: Final = {"subs": "subscriptions", "pending": "pending_bytes", "msgs_from": "in_msgs", "msgs_to": "out_msgs"}
+_ORDERS: Final = {
+    "subs": "subscriptions",
+    "pending": "pending_bytes",
+    "msgs_from": "in_msgs",
+    "msgs_to": "out_msgs",
+    "rate_wait": "rate_wait_ns",
+}
 """The field behind each `sort` option of `CONNZ`."""
 _COLUMNS: Final = (
     Column("Connection", "cid"),
@@ -45,6 +51,7 @@ _COLUMNS: Final = (
     Column("Pending", "pending", True),
     Column("Messages from", "msgs_from", True),
     Column("Messages to", "msgs_to", True),
+    Column("Rate limit wait", "rate_wait", True),
     Column("Connected"),
 )
 
@@ -116,7 +123,22 @@ def _row(client: _Client) -> list[Value]:
         format_count(each.out_msgs),
     )
     owner = server_cell(client.server.name), account_cell(each.account), each.authorized_user
-    return [client.cell, *owner, each.address, *counts, time_cell(each.start)]
+    return [client.cell, *owner, each.address, *counts, _wait_cell(each.rate_limit), time_cell(each.start)]
+
+
+def _wait_cell(limit: RateLimit | None) -> Value:
+    if limit is None:
+        return ""
+    waited = format_duration(limit.waited_ns / 1e9)
+    return Cell(f"{waited}, waiting now", tone="warning") if limit.waiting else waited
+
+
+def _format_rates(limit: RateLimit | None) -> str:
+    if limit is None:
+        return ""
+    messages = f"{limit.max_msgs_per_sec:,} messages" if limit.max_msgs_per_sec else ""
+    size = format_bytes(limit.max_bytes_per_sec) if limit.max_bytes_per_sec else ""
+    return f"{' and '.join(filter(None, (messages, size)))} per second"
 
 
 def _scope(context: Context) -> str:
@@ -198,6 +220,8 @@ def traffic_facts(peer: Peer) -> dict[str, Value]:
         "Received": f"{peer.in_msgs:,} messages, {format_bytes(peer.in_bytes)}",
         "Sent": f"{peer.out_msgs:,} messages, {format_bytes(peer.out_bytes)}",
         "Subscriptions": f"{peer.subscriptions:,}",
+        "Rate limit": _format_rates(peer.rate_limit),
+        "Rate limit wait": _wait_cell(peer.rate_limit),
     }
 
 

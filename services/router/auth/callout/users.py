@@ -15,6 +15,7 @@ from services.router.auth.jwt_validation import SECOND_NS, InvalidJwtError, JwtC
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
 from services.router.auth.result import Authorized, UserIdentity
 from services.router.auth.time_windows import window_end_ns
+from services.shared.config.jwt.limit_tags import tagged_user_usage
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, verify_jwt
 from services.shared.identity.permissions import UNLIMITED
@@ -47,6 +48,7 @@ def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int
         permissions=limits.permissions,
         connection_types=types,
         proxy_required=limits.proxy_required,
+        usage=tagged_user_usage(claims.tags),
         credentials=JwtCredentials(
             jwt=jwt,
             issuer=claims.audience,

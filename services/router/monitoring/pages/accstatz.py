@@ -49,6 +49,7 @@ class AccountStat(Struct, frozen=True, kw_only=True, omit_defaults=True):
     sent: AccountVolume
     received: AccountVolume
     slow_consumers: int
+    rate_wait_ns: int = 0
 
 
 class AccountStatz(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -72,6 +73,7 @@ def account_stat(view: AccountView, *, name: str, label: str = "", leafnodes: in
         sent=AccountVolume(sent.msgs, sent.bytes, *sent_to),
         received=AccountVolume(received.msgs, received.bytes, *received_from),
         slow_consumers=view.slow_consumers,
+        rate_wait_ns=view.rate_wait_ns,
     )
 
 

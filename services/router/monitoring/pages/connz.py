@@ -16,6 +16,7 @@ from services.router.auth.directory import ConnectionType
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.monitoring.pages.certificates import CertificateInfo
+from services.router.monitoring.pages.rate_limits import RateLimitInfo, describe_rate_limit, waited_ns
 from services.router.monitoring.pages.subscriptions import SubscriptionDetail, SubscriptionLists, render_subscriptions
 from services.router.monitoring.pages.subsz import SubszOptions
 from services.shared.engine.views import ConnectionView
@@ -121,6 +122,7 @@ _SORTS: Final[Mapping[str, tuple[Callable[[Row, Clock], int | str], bool]]] = {
     "stop": (lambda row, clock: end_ns(row, clock), True),
     "reason": (lambda row, clock: row.closed.reason_text if row.closed else "", False),
     "rtt": (lambda row, clock: row.view.rtt_ns, True),
+    "rate_wait": (lambda row, clock: waited_ns(row.view.rate, engine_ns=clock.engine_ns), True),
 }
 """Maps each sort option to (key function, descending)."""
 
@@ -232,6 +234,7 @@ class ConnectionInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     tags: tuple[str, ...] = ()
     mqtt_client: str = ""
     proxy: ProxyInfo | None = None
+    rate_limit: RateLimitInfo | None = None
 
 
 class Connz(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -328,6 +331,7 @@ def _connection(
         subscriptions_list_detail=subscriptions.details,
         mqtt_client=metadata.mqtt_client,
         proxy=ProxyInfo(key=metadata.proxy_key) if metadata.proxy_key else None,
+        rate_limit=describe_rate_limit(view.rate, engine_ns=clock.engine_ns),
     )
     if not options.auth:
         return info

@@ -6,6 +6,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from services.router.leafnodes.registry import LeafPeer
+from services.router.monitoring.pages.rate_limits import RateLimitInfo, describe_rate_limit
 from services.shared.engine.views import ConnectionView
 from services.shared.system.request_options import RequestOptions
 from services.shared.wire.times import format_go_duration
@@ -34,6 +35,7 @@ class LeafInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     subscriptions: int
     subscriptions_list: list[str] | None = None
     compression: str
+    rate_limit: RateLimitInfo | None = None
 
 
 class Leafz(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -43,7 +45,9 @@ class Leafz(Struct, frozen=True, kw_only=True, omit_defaults=True):
     leafs: list[LeafInfo]
 
 
-def describe_leaf(peer: LeafPeer, view: ConnectionView, *, mode: str | None, subjects: list[str] | None) -> LeafInfo:
+def describe_leaf(
+    peer: LeafPeer, view: ConnectionView, *, mode: str | None, subjects: list[str] | None, engine_ns: int
+) -> LeafInfo:
     """Render a connection. `mode` is its compression in the engine, and `subjects` are its subscriptions, if requested."""
     return LeafInfo(
         id=peer.cid,
@@ -58,4 +62,5 @@ def describe_leaf(peer: LeafPeer, view: ConnectionView, *, mode: str | None, sub
         subscriptions=view.subscriptions,
         subscriptions_list=subjects,
         compression=mode or peer.compression,
+        rate_limit=describe_rate_limit(view.rate, engine_ns=engine_ns),
     )

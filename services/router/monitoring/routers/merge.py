@@ -50,6 +50,7 @@ _SORT_ORDERS: Final[Mapping[str, _SortOrder]] = {
     "stop": _SortOrder(_time("stop")),
     "reason": _SortOrder(itemgetter("reason"), descending=False),
     "rtt": _SortOrder(lambda row: parse_duration_ns(row.get("rtt") or "0s")),
+    "rate_wait": _SortOrder(lambda row: row.get("rate_limit", {}).get("waited_ns", 0)),
 }
 
 

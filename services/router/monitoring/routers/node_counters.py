@@ -32,6 +32,7 @@ class AccountCounters(msgspec.Struct, array_like=True):
     traffic: Traffic
     slow_consumers: int
     servers: ServerTraffic = ServerTraffic()
+    rate_wait_ns: int = 0
 
 
 class Counters(msgspec.Struct):
@@ -50,7 +51,9 @@ class Counters(msgspec.Struct):
             logins=logins,
             totals=replace(totals, subs=0),  # Each router already counts the others' interest among its subscriptions.
             accounts={
-                name: AccountCounters(view.connections, view.traffic, view.slow_consumers, view.servers)
+                name: AccountCounters(
+                    view.connections, view.traffic, view.slow_consumers, view.servers, view.rate_wait_ns
+                )
                 for name, view in accounts
                 if view.connections or view.traffic != Traffic()
             },
@@ -66,4 +69,5 @@ class Counters(msgspec.Struct):
             traffic=add_counters(view.traffic, extra.traffic),
             slow_consumers=view.slow_consumers + extra.slow_consumers,
             servers=add_counters(view.servers, extra.servers),
+            rate_wait_ns=view.rate_wait_ns + extra.rate_wait_ns,
         )

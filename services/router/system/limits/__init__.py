@@ -4,5 +4,6 @@
 - `tracker`: exchanges those reports in the system account.
 - `surplus`: selects the connections to close in an account that is over a limit.
 - `enforcer`: finds such accounts and closes the connections.
+- `usage_exchange`: shares rate limits and the connections of limited users with all routers (ADR-0057).
 - `service`: connects these parts and the sibling routers.
 """

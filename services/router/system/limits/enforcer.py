@@ -81,7 +81,7 @@ class LimitEnforcer:
             surplus += sorted(clients + kept_leafnodes)[limits.clients :]
         self.close([cid for _, cid in surplus])
 
-    def close(self, cids: Sequence[int]) -> None:
+    def close(self, cids: Sequence[int], *, log_text: str = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED) -> None:
         """Close those of the connections that this router has."""
         core, text = self._core, errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
         prefixes = {peer.cid: peer.log_prefix for peer in self._node.leafnodes()}
@@ -90,7 +90,7 @@ class LimitEnforcer:
                 prefixes[view.cid] = log_prefix_from_metadata(view.cid, decode_metadata(view.metadata))
         for cid in cids:
             if cid in prefixes:
-                core.log.error(f"{prefixes[cid]} - {text}")
+                core.log.error(f"{prefixes[cid]} - {log_text}")
             core.engine.close(cid, CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text)
 
     def check(self, accounts: Iterable[str]) -> None:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec import Struct
 
+from services.router.auth.usage_limits import USER_CONNECTIONS_EXCEEDED
 from services.router.lifecycle.core import RouterCore
 from services.router.system.events import SystemEvents
 from services.router.system.limits.enforcer import NO_LIMITS, LimitEnforcer, Node
 from services.router.system.limits.remote_servers import RemoteServers
 from services.router.system.limits.tracker import CountTracker, PeerLinks
+from services.router.system.limits.usage_exchange import UsageExchange
 from services.router.system.peer_requests import PeerRequests
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 
@@ -47,6 +50,8 @@ class AccountLimits:
         self._tracker: CountTracker | None = None
         node = Node(leafnodes=router.leafnodes, list_connections=self._list, close=self._close, announce=self._announce)
         self._enforcer = LimitEnforcer(core, requests, node, nursery)
+        close = partial(self._enforcer.close, log_text=USER_CONNECTIONS_EXCEEDED)
+        self.usage: Final = UsageExchange(core, requests, nursery, close=close)
 
     def track_servers(self) -> None:
         """Start counting the connections to other servers, unless that has begun."""
@@ -72,9 +77,11 @@ class AccountLimits:
             self._enforcer.close_local_surplus(account)
         if self._router.events.is_primary:
             self._enforcer.check(changed)
+        self.usage.flush()
 
     def flush(self) -> None:
         """Act on the counts that changed since the last call."""
+        self.usage.flush()
         counts, is_primary = self._counts, self._router.events.is_primary
         local, remote = counts.local.take_changes(), counts.remote.total.take_changes()
         of_siblings = counts.siblings.total.take_changes()

@@ -10,6 +10,7 @@ from typing import Any, Final
 from services.shared.config.jwt.account_rules import PERCENT, account_errors
 from services.shared.config.jwt.activations import parse_activation
 from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_sampling
+from services.shared.config.jwt.limit_tags import with_tagged_limits
 from services.shared.config.options.accounts import (
     AccountClaims,
     AccountJetStream,
@@ -56,14 +57,15 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
     imports = tuple(map(_import, import_blocks))
     tokens = [get_claim(block, "token", str) for block in import_blocks]
     limits = get_claim(nats, "limits", dict)
+    claimed = AccountLimits(
+        max_connections=get_limit(limits, "conn"),
+        max_subscriptions=get_limit(limits, "subs"),
+        max_payload_bytes=get_limit(limits, "payload"),
+        max_leafnodes=get_limit(limits, "leaf"),
+    )
     return AccountOptions(
         name=claims.subject,
-        limits=AccountLimits(
-            max_connections=get_limit(limits, "conn"),
-            max_subscriptions=get_limit(limits, "subs"),
-            max_payload_bytes=get_limit(limits, "payload"),
-            max_leafnodes=get_limit(limits, "leaf"),
-        ),
+        limits=with_tagged_limits(claimed, claims.tags),
         trace=_trace(get_claim(nats, "trace", dict)),
         jetstream=_tiered_jetstream(tiers)
         if (tiers := get_claim(limits, "tiered_limits", dict))

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
     from services.shared.config.options.imports_exports import (
@@ -23,12 +25,14 @@ if TYPE_CHECKING:
 
 
 class AccountLimits(Struct, frozen=True, kw_only=True):
-    """Account limits; -1 means unlimited."""
+    """Account limits; -1 means unlimited. `per_user` applies to each user separately."""
 
     max_connections: int = -1
     max_subscriptions: int = -1
     max_payload_bytes: int = -1
     max_leafnodes: int = -1
+    rates: Rates = NO_RATES
+    per_user: UserUsage = NO_USER_USAGE
 
 
 class AccountJetStream(Struct, frozen=True, kw_only=True):

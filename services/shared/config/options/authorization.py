@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from services.shared.config.options.usage_limits import NO_USER_USAGE, UserUsage
 from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ class UserOptions(Struct, frozen=True, kw_only=True):
     permissions: Permissions | None = None
     connection_types: tuple[str, ...] = ()
     proxy_required: bool = False
+    usage: UserUsage = NO_USER_USAGE
 
     __repr__ = repr_without("password")
 

@@ -24,6 +24,7 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field,
 )
+from services.shared.config.schema.usage_limits import RATE_RULES, parse_user_usage
 from services.shared.config.syntax.parser import ConfigMap, Value
 from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
@@ -173,4 +174,6 @@ _LIMIT_RULES: Final = table(
     ("max_subscriptions max_subs", "max_subscriptions", _limit),
     ("max_payload max_pay", "max_payload_bytes", _limit),
     ("max_leafnodes max_leafs", "max_leafnodes", _limit),
+    *RATE_RULES,
+    ("per_user", "per_user", parse_user_usage),
 )

@@ -27,6 +27,7 @@ from services.shared.config.schema.rules import (
     table,
     warn_high_timeout,
 )
+from services.shared.config.schema.usage_limits import parse_user_usage
 from services.shared.config.syntax.parser import Value
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.quote import quote
@@ -153,6 +154,7 @@ _USER_RULES: Final = table(
     ("nkey", "nkey", string),
     ("permissions permission authorization", "permissions", parse_permissions),
     ("allowed_connection_types connection_types clients", "connection_types", _connection_types),
+    ("limits", "usage", parse_user_usage),
     ("proxy_required", "proxy_required", boolean),
 )
 _RULES: Final = table(

@@ -50,7 +50,13 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "websocket authorization": listener._AUTHORIZATION_RULES,
     "mqtt": mqtt._RULES,
 }
-NATSFLEET_ONLY = {"top level": {"fleet"}, "gateway": {"ping_interval", "ping_max"}, "websocket": {"proxy_protocol"}}
+NATSFLEET_ONLY = {
+    "top level": {"fleet"},
+    "gateway": {"ping_interval", "ping_max"},
+    "websocket": {"proxy_protocol"},
+    "user": {"limits"},
+    "limits": {"max_msgs_per_sec", "max_bytes_per_sec", "per_user"},
+}
 
 
 @pytest.mark.parametrize("block", NAMES)

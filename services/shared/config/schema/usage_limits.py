@@ -1,0 +1,40 @@
+"""Schema of rate limits, and of the `limits` of users."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.shared.config.nested_fields import apply_fields
+from services.shared.config.options.usage_limits import UserUsage
+from services.shared.config.schema.rules import Entry, format_value, read_block, table
+from services.shared.identity.permissions import UNLIMITED
+
+
+def parse_user_usage(entry: Entry) -> UserUsage:
+    """Parse a user's `limits`, or an account's `per_user` limits."""
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected {entry.key} to be a map/struct, got {format_value(entry.value.data)}")
+    return apply_fields(UserUsage(), read_block(entry.value.data, _USER_RULES, entry.context))
+
+
+def _limit(entry: Entry, *, lowest: int) -> int:
+    value = entry.value.data
+    if not isinstance(value, int) or isinstance(value, bool) or (value < lowest and value != UNLIMITED):
+        expected = f"a whole number of at least {lowest}, or -1 for no limit"
+        raise entry.error(f"Expected {entry.key} to be {expected}, got {format_value(value)}")
+    return value
+
+
+def _rate(entry: Entry) -> int:
+    return _limit(entry, lowest=1)
+
+
+def _connections(entry: Entry) -> int:
+    return _limit(entry, lowest=0)
+
+
+RATE_RULES: Final = (
+    ("max_msgs_per_sec", "rates.msgs_per_s", _rate),
+    ("max_bytes_per_sec", "rates.bytes_per_s", _rate),
+)
+_USER_RULES: Final = table(*RATE_RULES, ("max_connections max_conn", "max_connections", _connections))
