@@ -15,6 +15,7 @@ from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
 from services.router.auth.logins import Logins
+from services.router.auth.user_counts import UserCounts
 from services.router.config.compiler import (
     accepts_during_startup,
     compile_router_config,
@@ -27,7 +28,6 @@ from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
-from services.router.connections.user_counts import UserCounts
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster

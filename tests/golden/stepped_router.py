@@ -9,10 +9,10 @@ from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import ListenerKind
 from services.router.auth.logins import Logins
+from services.router.auth.user_counts import UserCounts
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.counts import ConnectionCounts
-from services.router.connections.user_counts import UserCounts
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options

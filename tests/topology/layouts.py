@@ -9,6 +9,7 @@ from tests.kit import jwts
 from tests.kit.eventually import eventually_blocking
 from tests.kit.ports import free_ports
 from tests.kit.servers import ServerKind
+from tests.topology.rate_limit_scenarios import TAGS
 from tests.topology.sites import Site
 
 SERVICES = ("data.>", "$KV.>", "$O.>", "$JS.ACK.>", "$JS.FC.>", "$JS.SNAPSHOT.>")
@@ -163,14 +164,15 @@ class Operator:
         directory.mkdir()
         (directory / f"{self.app.public}.jwt").write_text(self.app_jwt)
 
-    def login(self, account):
+    def login(self, account, **claims):
         user = jwts.Issuer("user")
         path = self._folder / f"{user.public}.creds"
-        path.write_text(jwts.format_creds_file(user, jwts.user_jwt(user, account)))
+        path.write_text(jwts.format_creds_file(user, jwts.user_jwt(user, account, **claims)))
         return {"user_credentials": str(path)}
 
     def site(self, server, **options):
         bearer = jwts.user_jwt(jwts.Issuer("user"), self.app, bearer_token=True)
+        options["limited_login"] = self.login(self.app, tags=TAGS)
         return Site(server, login=self.login(self.app), mqtt_login={"user": "device", "password": bearer}, **options)
 
 

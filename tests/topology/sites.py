@@ -28,6 +28,8 @@ class Site:
     """The leader's cluster, if streams would not be placed there by default."""
     mqtt_login: dict[str, str] = field(default_factory=dict)
     """Empty if MQTT clients use `login` too."""
+    limited_login: dict[str, str] = field(default_factory=dict)
+    """In operator mode, a user with the limits of `rate_limit_scenarios`."""
 
 
 class Session:

@@ -14,6 +14,7 @@ from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.key_order_scenarios import key_order
 from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
 from tests.topology.mqtt_scenarios import mqtt_session, with_mqtt
+from tests.topology.rate_limit_scenarios import rate_limited_publisher, with_limited_users
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
@@ -28,7 +29,7 @@ def applies(place, kind, site, scenario):
     """Exclude the cases that nats-server 2.15.1 fails: a restore through an import and a pull through
     `default_js_domain`.
     """
-    if scenario is mqtt_session:
+    if scenario in (mqtt_session, rate_limited_publisher):
         return has_mqtt(place, kind)
     if scenario in (dead_letters, key_order, api_reads_after_write):
         return kind is ServerKind.NATSFLEET
@@ -57,7 +58,7 @@ CELLS = [
         id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
     for place, kind, layout, site in SITES
-    for scenario in (*SCENARIOS, dead_letters, key_order, api_reads_after_write, mqtt_session)
+    for scenario in (*SCENARIOS, dead_letters, key_order, api_reads_after_write, mqtt_session, rate_limited_publisher)
     if applies(place, kind, site, scenario)
 ]
 
@@ -74,7 +75,7 @@ def deployed(tmp_path_factory):
                 current.clear()
                 fleet = stack.enter_context(place(kind, tmp_path_factory.mktemp(layout.__name__)))
                 if has_mqtt(place, kind):
-                    fleet.extend_config = with_mqtt
+                    fleet.extend_config = lambda config: with_limited_users(with_mqtt(config))
                 current[place, kind, layout] = fleet, layout(fleet)
             return current[place, kind, layout]
 

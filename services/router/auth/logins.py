@@ -32,7 +32,7 @@ from services.router.auth.usage_limits import (
     user_key,
     user_usage,
 )
-from services.router.connections.user_counts import Opened, UserCounts
+from services.router.auth.user_counts import Opened, UserCounts
 from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
 from services.shared.wire.quote import quote

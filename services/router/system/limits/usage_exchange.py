@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 import msgspec
 import trio
 
-from services.router.connections.user_counts import Update
+from services.router.auth.user_counts import Update
 from services.router.lifecycle.core import RouterCore
 from services.router.system.peer_requests import PeerRequests
 from services.shared.config.options.usage_limits import NO_USER_USAGE

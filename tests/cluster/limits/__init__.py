@@ -1,0 +1,1 @@
+"""Rate limits and connections per user."""
