@@ -24,7 +24,7 @@ class Opened(Struct, frozen=True, array_like=True):
     started_ns: int
 
 
-class Update(Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
+class Update(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A router's changes. With `is_first`, it has no connections other than these."""
 
     router: int

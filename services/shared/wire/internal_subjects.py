@@ -31,6 +31,9 @@ RATE_DEMAND: Final = f"{CLUSTER_PREFIX}LIMITS.RATES"
 USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
 """Each router's connections of users that have a connection limit."""
 
+LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
+"""Asks routers to send all of those connections again."""
+
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
 

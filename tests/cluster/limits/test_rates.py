@@ -132,11 +132,11 @@ async def test_mqtt_publisher_is_slowed_past_its_keep_alive(qos, login):
         raw_mqtt(server) as device,
     ):
         subscriber = await subscribed(await login(server, **OTHER))
-        await device.connect("device", keep_alive=1)
+        await device.connect("device", keep_alive=2)
         started = time.monotonic()
-        publishes = [device.publish_packet("data", b"%0250d" % number, qos=qos, id=1 + number) for number in range(2)]
+        publishes = [device.publish_packet("data", b"%0400d" % number, qos=qos, id=1 + number) for number in range(2)]
         await device.send(*publishes, packet(0xC0))
-        assert await receive_in_order(subscriber, 2) - started >= shortest_s(2, per_s=0.4)
+        assert await receive_in_order(subscriber, 2) - started >= shortest_s(2, per_s=0.25)
         answers = {packet(*await device.next_packet()) for _ in range(1 + 2 * qos)}
         assert answers == {packet(0xD0), *(ack(PUBACK, 1 + number) for number in range(2 * qos))}
 

@@ -16,13 +16,13 @@ from tests.cluster.auth.test_connection_limits import (
     links,
     wait_for_admission,
 )
-from tests.kit.clusters import cluster_config, wait_for_delivery
+from tests.kit.clusters import cluster_config, clustered_pair, wait_for_delivery
 from tests.kit.eventually import eventually
 from tests.kit.jwts import Issuer, account_jwt
 from tests.kit.leafnode_peer import leaf_peer
 from tests.kit.rate_limits import assert_slowed, numbered, receive_in_order
 from tests.kit.servers import ServerKind, running_server
-from tests.kit.tenants import OPERATOR, TOO_MANY_CONNECTIONS, is_admitted, log_in, memory_resolver
+from tests.kit.tenants import OPERATOR, TOO_MANY_CONNECTIONS, credentials, is_admitted, log_in, memory_resolver
 
 OTHER = {"user": "b", "pass": "b"}
 RATE, SECONDS = 600, 4
@@ -154,3 +154,13 @@ async def test_first_limit_by_reload_closes_the_newest_connections_of_a_user(log
             await expect_limit_error(client)
         for client in clients[:2]:
             await client.ping_pong()
+
+
+async def test_first_login_with_a_user_tag_is_closed_once_the_other_connections_are_known(dial):
+    account, tags = Issuer("account"), ["natsfleet:max-connections:1"]
+    config = memory_resolver({account: account_jwt(account, OPERATOR)})
+    async with clustered_pair(OURS, config=config) as (first, second):
+        older, newer = await log_in(await dial(first), account, tags=tags), await dial(second)
+        if await is_admitted(newer, **credentials(newer.info["nonce"], account, tags=tags)):
+            await expect_limit_error(newer)
+        await older.ping_pong()

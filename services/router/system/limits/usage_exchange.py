@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 import trio
@@ -14,18 +14,15 @@ from services.router.system.peer_requests import PeerRequests
 from services.shared.config.options.usage_limits import NO_USER_USAGE
 from services.shared.engine.handover import RateReports
 from services.shared.telemetry.boundary import Boundary
-from services.shared.wire.internal_subjects import RATE_DEMAND, USER_CONNECTIONS
+from services.shared.wire.internal_subjects import LIST_USER_CONNECTIONS, RATE_DEMAND, USER_CONNECTIONS
 
 TICK_S: Final = 1.0
 
 
-class ListAgain(msgspec.Struct, frozen=True, tag=True):
+class ListAgain(msgspec.Struct, frozen=True):
     """Asks these routers, or all, for their whole list of connections."""
 
     routers: list[int] | None = None
-
-
-_Message: TypeAlias = Update | ListAgain
 
 
 class UsageExchange:
@@ -67,8 +64,9 @@ class UsageExchange:
             return
         requests.subscribe(RATE_DEMAND, engine.apply_rate_report)
         engine.share_rate_limits(RateReports(requests.account, RATE_DEMAND.encode(), self._counts.router))
-        requests.subscribe(USER_CONNECTIONS, self._on_message)
-        self._send(ListAgain())
+        requests.subscribe(USER_CONNECTIONS, self._on_update)
+        requests.subscribe(LIST_USER_CONNECTIONS, self._on_list_again)
+        self._send(LIST_USER_CONNECTIONS, ListAgain())
         self._nursery.start_soon(self._run, name="user connection counts")
 
     async def _run(self) -> None:
@@ -77,18 +75,20 @@ class UsageExchange:
             with Boundary(self._core.log, "the exchange of user connection counts"):
                 self._send_updates(is_heartbeat=True)
                 if incomplete := self._counts.tick():
-                    self._send(ListAgain(incomplete))
+                    self._send(LIST_USER_CONNECTIONS, ListAgain(incomplete))
 
-    def _on_message(self, payload: bytes) -> None:
-        match self._requests.decode(payload, _Message):
-            case Update() as update:
-                self._counts.apply(update)
-            case ListAgain(routers) if routers is None or self._counts.router in routers:
-                self._counts.list_again()
+    def _on_update(self, payload: bytes) -> None:
+        if (update := self._requests.decode(payload, Update)) is not None:
+            self._counts.apply(update)
+
+    def _on_list_again(self, payload: bytes) -> None:
+        request = self._requests.decode(payload, ListAgain)
+        if request is not None and (request.routers is None or self._counts.router in request.routers):
+            self._counts.list_again()
 
     def _send_updates(self, *, is_heartbeat: bool = False) -> None:
         for update in self._counts.take_updates(is_heartbeat=is_heartbeat):
-            self._send(update)
+            self._send(USER_CONNECTIONS, update)
 
-    def _send(self, message: _Message) -> None:
-        self._requests.send(USER_CONNECTIONS, msgspec.json.encode(message), reply="")
+    def _send(self, subject: str, message: Update | ListAgain) -> None:
+        self._requests.send(subject, msgspec.json.encode(message), reply="")
