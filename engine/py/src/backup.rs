@@ -38,6 +38,54 @@ impl FileStoreReader {
     }
 }
 
+/// A set of stream sequences that grows at its end. The methods that add raise ValueError for invalid input.
+#[pyclass]
+struct SequenceSet(backup::Sequences);
+
+#[pymethods]
+impl SequenceSet {
+    #[new]
+    fn new() -> Self {
+        Self(backup::Sequences::default())
+    }
+
+    fn add_range(&mut self, first: u64, last: u64) -> PyResult<()> {
+        self.0.add_range(first, last).map_err(value_error)
+    }
+
+    fn add_encoded(&mut self, encoded: &[u8]) -> PyResult<()> {
+        self.0.add_encoded(encoded).map_err(value_error)
+    }
+
+    /// Adds the sequences of messages in archive encoding.
+    fn add_entries(&mut self, entries: &[u8]) -> PyResult<()> {
+        self.0.add_entries(entries).map_err(value_error)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    /// Returns the highest sequence, or 0.
+    fn last(&self) -> u64 {
+        self.0.last()
+    }
+
+    /// Counts the sequences from `first` to `last`, inclusive.
+    fn count(&self, first: u64, last: u64) -> u64 {
+        self.0.count(first, last)
+    }
+
+    fn intersect(&self, other: &SequenceSet) -> SequenceSet {
+        Self(self.0.intersect(&other.0))
+    }
+
+    /// Returns the messages whose sequences are in the set.
+    fn select(&self, entries: &[u8]) -> Vec<u8> {
+        self.0.select(entries)
+    }
+}
+
 /// Summarizes the messages with a sequence above `after`.
 #[pyfunction]
 #[pyo3(signature = (entries, *, after=0))]
@@ -58,6 +106,7 @@ fn drop_origin_identities(entries: &[u8]) -> Vec<u8> {
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<FileStoreReader>()?;
+    module.add_class::<SequenceSet>()?;
     module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;
     module.add_function(wrap_pyfunction!(drop_origin_identities, module)?)?;
     module.add_function(wrap_pyfunction!(join_entries, module)?)

@@ -388,6 +388,7 @@ impl FromPy for queries::Query {
         "Consumers" => fields!(value, Self::Consumers { names }),
         "ConsumerDefinitions" => fields!(value, Self::ConsumerDefinitions { after, limit }),
         "ConsumerStates" => fields!(value, Self::ConsumerStates {  }),
+        "Sequences" => fields!(value, Self::Sequences { first, last, limit }),
         "Sources" => fields!(value, Self::Sources { like }),
         other => return Err(unknown_variant("Query", other)),
     }) }
@@ -401,6 +402,7 @@ impl ToPy for queries::QueryReply {
         Self::Consumers(value) => value.to_py(py),
         Self::ConsumerDefinitions(value) => value.to_py(py),
         Self::ConsumerStates(value) => value.to_py(py),
+        Self::Sequences(value) => value.to_py(py),
         Self::Sources(value) => value.to_py(py),
     } }
 }

@@ -57,6 +57,7 @@ __all__ = [
     "Profile",
     "S2Error",
     "S2Session",
+    "SequenceSet",
     "StreamWorker",
     "TlsClient",
     "TlsConfigError",
@@ -107,6 +108,23 @@ class FileStoreReader:
     def read_index(self, file: bytes) -> None: ...
     def last_seq(self) -> int: ...
     def convert(self, block: bytes) -> bytes: ...
+
+@final
+class SequenceSet:
+    """A set of stream sequences that grows at its end. The methods that add raise ValueError for invalid input."""
+    def __new__(cls) -> SequenceSet: ...
+    def add_range(self, first: int, last: int) -> None: ...
+    def add_encoded(self, encoded: bytes) -> None: ...
+    def add_entries(self, entries: bytes) -> None:
+        """Adds the sequences of messages in archive encoding."""
+    def encode(self) -> bytes: ...
+    def last(self) -> int:
+        """Returns the highest sequence, or 0."""
+    def count(self, first: int, last: int) -> int:
+        """Counts the sequences from `first` to `last`, inclusive."""
+    def intersect(self, other: SequenceSet) -> SequenceSet: ...
+    def select(self, entries: bytes) -> bytes:
+        """Returns the messages whose sequences are in the set."""
 
 @final
 class ForwardingEngine:

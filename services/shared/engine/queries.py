@@ -199,6 +199,14 @@ class ConsumerStates(Query[list[ConsumerBackup]], frozen=True):
     """Gets every consumer with its pending messages, for a backup."""
 
 
+class Sequences(Query[bytes], frozen=True):
+    """Gets up to `limit` of the stored sequences from `first` to `last`, as an encoded `SequenceSet`."""
+
+    first: int
+    last: int
+    limit: int
+
+
 class SourceView(Struct, frozen=True):
     """The progress of a mirror or source."""
 

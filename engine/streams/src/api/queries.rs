@@ -44,6 +44,12 @@ pub enum Query {
     },
     /// Gets every consumer with its pending messages, for a backup.
     ConsumerStates {},
+    /// Gets up to `limit` of the stored sequences from `first` to `last`, as an encoded `SequenceSet`.
+    Sequences {
+        first: u64,
+        last: u64,
+        limit: usize,
+    },
     /// Gets the progress of the mirror or of each source, in the order of the configuration.
     Sources {
         /// Limits the result to the sources with the origin, filters and transforms of this source configuration.
@@ -63,6 +69,7 @@ pub enum QueryReply {
     Consumers(Vec<ConsumerView>),
     ConsumerDefinitions(Vec<ConsumerDefinition>),
     ConsumerStates(Vec<ConsumerBackup>),
+    Sequences(Vec<u8>),
     Sources(Vec<SourceView>),
 }
 

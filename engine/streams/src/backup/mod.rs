@@ -4,12 +4,14 @@
 //! headers and payload.
 
 mod file_store;
+mod sequences;
 mod transfer;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub use file_store::{FileStoreReader, Malformed};
+pub use sequences::Sequences;
 pub(crate) use transfer::{propose_entries, push_entries};
 
 use crate::api::SequenceRange;

@@ -7,7 +7,7 @@ use crate::api::{
     ApiError, ConsumerBackup, ConsumerView, Effects, InfoRequest, Query, QueryReply, StalledConsumer, Stalls,
     StreamState, StreamView,
 };
-use crate::backup::push_entries;
+use crate::backup::{push_entries, Sequences};
 use crate::consumer::Consumer;
 use crate::entry::InboundMessage;
 use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest};
@@ -25,6 +25,9 @@ impl<B: BlockStorage> Stream<B> {
                 self.stall().map_or(Ok(()), Err)?;
                 let request = GetRequest::single(seq, last_by_subj, next_by_subj, &start_time, no_hdr)?;
                 QueryReply::Message(get_message(self.contents.store_mut(), &request)?)
+            }
+            Query::Sequences { first, last, limit } => {
+                QueryReply::Sequences(Sequences::of_store(self.contents.store(), first, last, limit).encode())
             }
             Query::Sources { like } => QueryReply::Sources(self.sourcing.views(like.as_ref(), now_ns)),
             Query::ConsumerStates {} => {
