@@ -11,6 +11,8 @@ use crate::protocol::{ConnKind, Message};
 
 /// Requests without a domain. Those for the local domain have been mapped to this prefix.
 const LOCAL_API_PREFIX: &[u8] = b"$JS.API.";
+/// These requests carry stored messages, which the system account may not read.
+const IMPORT_PREFIX: &[u8] = b"$JS.API.STREAM.IMPORT.";
 
 /// This node, as named in the identity of its clients.
 #[derive(Debug, Clone, Default)]
@@ -93,7 +95,8 @@ impl Engine {
         let account = self.accounts.get(message.account)?;
         let exporter = |&at: &u32| Some(account.imported.as_ref()?.imports.services.get(at as usize)?.spec.exporter);
         let is_imported = account.match_cache.get(matched)?.services.iter().any(|at| exporter(at) == Some(system));
-        (message.subject.starts_with(LOCAL_API_PREFIX) && !is_imported).then_some(system)
+        let is_shown = message.subject.starts_with(LOCAL_API_PREFIX) && !message.subject.starts_with(IMPORT_PREFIX);
+        (is_shown && !is_imported).then_some(system)
     }
 
     /// Publishes the request as nats-server's import of the API does, but without a reply subject.
