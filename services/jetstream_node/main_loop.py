@@ -83,6 +83,8 @@ class JetStreamService:
         log.on_internal_error = self._count_internal_error
         self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
+        self._backup_access = api.backup_access
+        self._grant_backups(options)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
         listen = partial(api.server.listen, resources.worker)
         self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
@@ -230,6 +232,7 @@ class JetStreamService:
         apply_account_limits(accounts.values(), resources.worker)
         self._account_warnings.check(options.accounts)
         self._restrict_reads(restricted_accounts(options))
+        self._grant_backups(options)
         self._node.reload(options.jetstream)
         self._subscriptions.update()
 
@@ -250,6 +253,10 @@ class JetStreamService:
         if options.jetstream is not None and (has_unregistered or any(account.streams for account in accounts)):
             self._node.reload(options.jetstream)
         self._subscriptions.update()
+
+    def _grant_backups(self, options: Options) -> None:
+        look_up = self._look_up if options.operators.has_dynamic_resolver else None
+        self._backup_access.configure(options.fleet.backup_grant, look_up=look_up)
 
     def _restrict_reads(self, names: frozenset[str]) -> None:
         resources = self._core.resources

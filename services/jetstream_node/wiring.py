@@ -12,10 +12,12 @@ from services.jetstream_node.api.handlers.cluster import ClusterHandlers
 from services.jetstream_node.api.handlers.consumers import ConsumerHandlers
 from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
 from services.jetstream_node.api.handlers.rescue import RescueHandler
+from services.jetstream_node.api.handlers.stream_export import ExportHandler
 from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.serving.backup_access import BackupAccess
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
 from services.jetstream_node.api.serving.engine_reads import EngineReads
@@ -104,6 +106,7 @@ class Api(Struct, frozen=True, kw_only=True):
     dispatcher: ApiDispatcher
     assigner: StreamAssigner
     backups: BackupTransfers
+    backup_access: BackupAccess
 
 
 def build_core(resources: NodeResources, options: Options, identity: Identity, accounts: dict[int, Account]) -> Core:
@@ -270,16 +273,28 @@ def build_api(core: Core) -> Api:
         ClusterHandlers(core.reconciler, core.meta, assigner, core.registry, core.nodes, settings),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
         ImportHandler(store, max_payload=settings.max_payload),
+        ExportHandler(store, max_payload=settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
     )
     dispatcher = ApiDispatcher(
         each if settings.standalone and each.needs_cluster else each.bind(handlers) for each in ENDPOINTS
     )
     router = RequestRouter(store, core.leaders, core.reconciler, core.nodes, standalone=settings.standalone)
+    access = BackupAccess(dispatcher, core.registry, core.meta.machine, node=settings.name)
     server = ApiServer(
-        dispatcher, core.registry.accounts, router, publisher, settings, log, reads=core.reads, parking=core.parking
+        dispatcher,
+        core.registry.accounts,
+        router,
+        publisher,
+        settings,
+        log,
+        reads=core.reads,
+        parking=core.parking,
+        backup_access=access,
     )
-    return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
+    return Api(
+        server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups, backup_access=access
+    )
 
 
 def build_monitoring(

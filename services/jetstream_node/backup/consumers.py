@@ -108,13 +108,18 @@ class PositionStep(msgspec.Struct, frozen=True, tag="set_state"):
 RestoreStep: TypeAlias = CreateStep | PositionStep
 
 
+def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, msgspec.Raw]:
+    """Encode each consumer as a `SavedConsumer`, except for the temporary ones of mirrors and sources."""
+    return {
+        consumer.name: msgspec.Raw(encode_json({"config": encode_config(config), "state": msgspec.Raw(consumer.state)}))
+        for consumer in consumers
+        if not (config := decode_consumer_config(consumer.config)).direct
+    }
+
+
 def encode_archive_head(state: StreamState, consumers: list[ConsumerBackup]) -> bytes:
     """Encode the entries that precede the messages."""
-    heads = []
-    for consumer in consumers:
-        if not (config := decode_consumer_config(consumer.config)).direct:
-            saved = encode_json({"config": encode_config(config), "state": msgspec.Raw(consumer.state)})
-            heads.append(encode_entry(f"{CONSUMERS}{consumer.name}", saved))
+    heads = [encode_entry(CONSUMERS + name, bytes(saved)) for name, saved in encode_saved_consumers(consumers).items()]
     return MAGIC + encode_entry(STATE, encode_json(replace(state, consumer_count=len(heads)))) + b"".join(heads)
 
 

@@ -1,4 +1,4 @@
-"""Handlers for `STREAM.SNAPSHOT` and `STREAM.RESTORE`."""
+"""Handlers for `ACCOUNT.BACKUP`, `STREAM.SNAPSHOT` and `STREAM.RESTORE`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,13 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.request_info import parse_client
-from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
+from services.jetstream_node.api.handlers.responses import (
+    BackupAccounts,
+    Failure,
+    RestoreStarted,
+    SnapshotStarted,
+    encode_typed,
+)
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.archive import read_entry
 from services.jetstream_node.backup.consumers import build_restore_steps
@@ -51,6 +57,10 @@ class BackupHandlers:
         self._backups = backups
         self._capacity = capacity
         self._settings = settings
+
+    def name_account(self, request: Request) -> BackupAccounts:
+        """Tell the sender which account it reaches, which a domain or an import can hide from it."""
+        return BackupAccounts([request.account.name])
 
     async def snapshot(self, request: Request) -> SnapshotStarted:
         """Start a backup. Its chunks are sent after the response."""

@@ -57,6 +57,12 @@ class WithHeaders(Struct, frozen=True):
     headers: bytes
 
 
+class Binary(Struct, frozen=True):
+    """A response that is sent as it is, and is not JSON."""
+
+    data: bytes
+
+
 Payload: TypeAlias = Struct | bytes
 """The fields of a response except `type`. Bytes are an encoded object."""
 

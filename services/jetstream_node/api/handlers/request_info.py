@@ -24,6 +24,11 @@ def parse_client(headers: bytes, *, account: str) -> ClientInfo:
         return ClientInfo(acc=account)
 
 
+def is_own_request(headers: bytes, *, account: str) -> bool:
+    """Return whether a request began in `account`, and was neither imported nor forwarded into it."""
+    return _NAME not in headers.lower() and parse_client(headers, account=account).acc == account
+
+
 def parse_requester_account(headers: bytes) -> str:
     """Return the account that a forwarded request came from, or an empty string if it is unknown."""
     for line in headers.split(b"\r\n")[1:]:

@@ -92,6 +92,13 @@ def paginate(items: Sequence[T], offset: int, *, limit: int) -> tuple[Paging, Se
     return Paging(len(items), start, limit), items[start : start + limit]
 
 
+class BackupAccounts(Struct, frozen=True):
+    """The accounts that the sender may back up: its own or, for the system account, all that have streams."""
+
+    accounts: list[str]
+    is_system: bool = False
+
+
 def encode_typed(response_type: str, *parts: Struct | bytes) -> bytes:
     """Encode a response that has the fields of all `parts`. Bytes are an encoded object."""
     head = b'{"type":"io.nats.jetstream.api.v1.%b_response"}' % response_type.encode()

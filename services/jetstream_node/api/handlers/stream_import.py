@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 
@@ -13,7 +13,8 @@ from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.commands import LoadResult, SequenceRange
+from services.shared.engine import queries
+from services.shared.engine.commands import EndBatch, LoadResult, SequenceRange, SourcePosition
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -24,12 +25,16 @@ class RemovedRange(NamedTuple):
     last: int
 
 
-class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Applied in the order of its fields. `entries` are messages in archive encoding."""
+class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Applied in the order of its fields. `entries` are messages in archive encoding.
+
+    `sources` has origin sequences by a source's index. They advance the positions that the messages have set.
+    """
 
     entries: bytes = b""
     remove: list[RemovedRange] = []
     consumers: dict[str, ConsumerState] = {}
+    sources: dict[int, Annotated[int, msgspec.Meta(ge=0)]] = {}
 
 
 class Fragment(msgspec.Struct, frozen=True):
@@ -71,6 +76,11 @@ class ImportHandler:
         loaded = await load_batch(self._store, stream, batch.entries, [SequenceRange(*each) for each in batch.remove])
         for name, state in batch.consumers.items():
             await self._store.execute(stream.group, build_position_step(name, state).to_command())
+        if batch.sources:
+            views = await self._store.query(stream.group, queries.Sources())
+            behind = [view.index for view in views if view.seq < batch.sources.get(view.index, 0)]
+            positions = [SourcePosition(index, batch.sources[index]) for index in behind]
+            await self._store.execute(stream.group, EndBatch([], positions))
         return loaded
 
     def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:

@@ -11,6 +11,7 @@ from msgspec import Struct
 from services.jetstream_node.api.handlers.request import (
     AsyncHandler,
     BatchHandler,
+    Binary,
     Payload,
     Request,
     SyncHandler,
@@ -129,6 +130,8 @@ def _check_request(endpoint: ApiEndpoint, request: Request) -> None:
 
 def _succeed(endpoint: ApiEndpoint, request: Request, payload: Payload) -> Response:
     request.account.requests += endpoint.is_counted
+    if isinstance(payload, Binary):
+        return Response(body=payload.data, counted=endpoint.is_counted)
     body, headers = (payload.body, payload.headers) if isinstance(payload, WithHeaders) else (payload, b"")
     return Response(body=encode_typed(endpoint.response_type, body), headers=headers, counted=endpoint.is_counted)
 

@@ -24,8 +24,10 @@ from services.jetstream_node.api.handlers.responses import (
     RestoreStarted,
     StreamPage,
 )
+from services.jetstream_node.api.handlers.stream_export import ExportHandler
 from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
+from services.shared.config.options.node import BackupGrant
 from services.shared.engine.commands import PauseResult
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import ZERO_TIME
@@ -37,6 +39,7 @@ class Handlers(Struct, frozen=True):
     cluster: ClusterHandlers
     backups: BackupHandlers
     imports: ImportHandler
+    exports: ExportHandler
     rescue: RescueHandler
 
 
@@ -59,6 +62,8 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     """The account that the subject names may ask too."""
     is_account_info: bool = False
     """The response has the API statistics. The system account may ask too."""
+    backup_grant: BackupGrant = "none"
+    """The grant with which the system account may ask on behalf of another account."""
     needs_cluster: bool = False
 
     # Queues, locks and leader changes.
@@ -123,15 +128,25 @@ _system = partial(ApiEndpoint, is_system=True, needs_cluster=True)
 
 ENDPOINTS: Final = (
     ApiEndpoint("INFO", "account_info", lambda h: h.streams.account_info, is_account_info=True, is_info=True),
+    ApiEndpoint("ACCOUNT.BACKUP", "account_backup", lambda h: h.backups.name_account, is_info=True),
     ApiEndpoint(
-        "STREAM.NAMES", "stream_names", lambda h: h.streams.names, is_info=True, error_fields=StreamPage(streams=None)
+        "STREAM.NAMES",
+        "stream_names",
+        lambda h: h.streams.names,
+        is_info=True,
+        backup_grant="read",
+        error_fields=StreamPage(streams=None),
     ),
     ApiEndpoint(
         "STREAM.LIST", "stream_list", lambda h: h.streams.list, is_info=True, error_fields=StreamPage(streams=[])
     ),
-    _assignment("STREAM.CREATE.*", "stream_create", lambda h: h.streams.create, is_idempotent=True),
-    _assignment("STREAM.UPDATE.*", "stream_update", lambda h: h.streams.update, is_idempotent=True),
-    _assignment("STREAM.DELETE.*", "stream_delete", lambda h: h.streams.delete),
+    _assignment(
+        "STREAM.CREATE.*", "stream_create", lambda h: h.streams.create, is_idempotent=True, backup_grant="restore"
+    ),
+    _assignment(
+        "STREAM.UPDATE.*", "stream_update", lambda h: h.streams.update, is_idempotent=True, backup_grant="restore"
+    ),
+    _assignment("STREAM.DELETE.*", "stream_delete", lambda h: h.streams.delete, backup_grant="restore"),
     _assignment("STREAM.RESTORE.*", "stream_restore", lambda h: h.backups.restore, error_fields=RestoreStarted("")),
     _move("STREAM.PEER.REMOVE.*", "stream_remove_peer", lambda h: h.cluster.replace_peer),
     _move("STREAM.PEER.EVACUATE.*", "stream_evacuate_peer", lambda h: h.cluster.replace_peer),
@@ -141,6 +156,7 @@ ENDPOINTS: Final = (
         "stream_info",
         lambda h: h.streams.info,
         is_info=True,
+        backup_grant="read",
         engine_read="stream_info",
         error_fields=Paging(),
     ),
@@ -157,7 +173,22 @@ ENDPOINTS: Final = (
     ),
     _stream("STREAM.MSG.DELETE.*", "stream_msg_delete", lambda h: h.streams.delete_message, is_mutation=True),
     _stream("STREAM.SNAPSHOT.*", "stream_snapshot", lambda h: h.backups.snapshot),
-    _stream("STREAM.IMPORT.*", "stream_import", lambda h: h.imports.handle, is_mutation=True, is_counted=False),
+    _stream(
+        "STREAM.IMPORT.*",
+        "stream_import",
+        lambda h: h.imports.handle,
+        backup_grant="restore",
+        is_mutation=True,
+        is_counted=False,
+    ),
+    _stream(
+        "STREAM.EXPORT.*",
+        "stream_export",
+        lambda h: h.exports.handle,
+        backup_grant="read",
+        is_idempotent=True,
+        is_counted=False,
+    ),
     _stream(
         "STREAM.LEADER.STEPDOWN.*",
         "stream_leader_stepdown",
@@ -165,9 +196,15 @@ ENDPOINTS: Final = (
         needs_cluster=True,
         is_step_down=True,
     ),
-    _consumer_create("CONSUMER.CREATE.>", "consumer_create", lambda h: h.consumers.create, body_names_consumer=True),
+    _consumer_create(
+        "CONSUMER.CREATE.>",
+        "consumer_create",
+        lambda h: h.consumers.create,
+        backup_grant="restore",
+        body_names_consumer=True,
+    ),
     _consumer_create("CONSUMER.DURABLE.CREATE.*.*", "consumer_create", lambda h: h.consumers.create_durable),
-    _consumer_page("CONSUMER.NAMES.*", "consumer_names", lambda h: h.consumers.names),
+    _consumer_page("CONSUMER.NAMES.*", "consumer_names", lambda h: h.consumers.names, backup_grant="restore"),
     _consumer_page("CONSUMER.LIST.*", "consumer_list", lambda h: h.consumers.list),
     _consumer(
         "CONSUMER.INFO.*.*",
@@ -177,7 +214,9 @@ ENDPOINTS: Final = (
         engine_read="consumer_info",
         offline_error=ErrorCode.CONSUMER_OFFLINE,
     ),
-    _consumer("CONSUMER.DELETE.*.*", "consumer_delete", lambda h: h.consumers.delete, is_mutation=True),
+    _consumer(
+        "CONSUMER.DELETE.*.*", "consumer_delete", lambda h: h.consumers.delete, backup_grant="restore", is_mutation=True
+    ),
     _consumer(
         "CONSUMER.PAUSE.*.*",
         "consumer_pause",

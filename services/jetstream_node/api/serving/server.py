@@ -12,6 +12,7 @@ from msgspec import Struct
 from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler
 from services.jetstream_node.api.handlers.request_info import parse_requester_account
 from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
@@ -71,7 +72,9 @@ class ApiServer:
         *,
         reads: EngineReads,
         parking: RequestParking,
+        backup_access: BackupAccess,
     ) -> None:
+        self._backup_access = backup_access
         self._reads = reads
         self._parking = parking
         self._dispatcher = dispatcher
@@ -164,7 +167,10 @@ class ApiServer:
             return None
         if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
             return None  # duplicate: also delivered in the requester's account
-        matched = self._dispatcher.find(subject[len(prefix) :].split("."))
+        tokens = subject[len(prefix) :].split(".")
+        if account.is_system and tokens[: len(BACKUP_TOKENS)] == BACKUP_TOKENS:
+            return self._backup_access.match(account, tokens[len(BACKUP_TOKENS) :], event)
+        matched = self._dispatcher.find(tokens)
         return None if matched is None else ApiCall(account, matched[0], matched[1], event)
 
     def _admit(self, call: ApiCall) -> None:

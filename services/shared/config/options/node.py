@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from msgspec import Struct
 
@@ -84,6 +84,9 @@ class ConsoleOptions(Struct, frozen=True, kw_only=True):
     ca_file: str = ""
 
 
+BackupGrant: TypeAlias = Literal["none", "read", "restore"]
+
+
 class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
@@ -113,6 +116,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """The resolver's HTTP listener."""
     restrict_reads: frozenset[str] = frozenset()
     """The accounts whose stream reads obey their users' subscribe permissions."""
+    backup_grant: BackupGrant = "none"
+    """What the system account may do with the streams of all accounts. `restore` includes `read`."""
 
     __repr__ = repr_without("client_token")
 

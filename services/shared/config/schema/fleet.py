@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
+from typing import Final, get_args
 from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.account_server import AccountServerOptions
-from services.shared.config.options.node import ConsoleOptions, FleetOptions, LinkAddress, RoleLinkOptions
+from services.shared.config.options.node import BackupGrant, ConsoleOptions, FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.schema.rules import Entry, boolean, go_type, integer, read_block, string, table
 from services.shared.wire.quote import quote
 
@@ -94,6 +94,12 @@ def _log_format(entry: Entry) -> str:
     return name
 
 
+def _backup_grant(entry: Entry) -> str:
+    if entry.value.data not in get_args(BackupGrant):
+        raise entry.error("backup_grant must be none, read or restore")
+    return string(entry)
+
+
 def _link_address(entry: Entry) -> LinkAddress:
     text = string(entry)
     if text.startswith("unix:"):
@@ -137,6 +143,7 @@ _RULES: Final = table(
     ("reload_certificates", "reload_certificates", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("restrict_reads", "restrict_reads", _account_names),
+    ("backup_grant", "backup_grant", _backup_grant),
     ("console", "console", _console),
     ("log_format", "log_format", _log_format),
     ("role_link", "role_link", _role_link),

@@ -1,0 +1,119 @@
+"""`STREAM.EXPORT`: reads a stream page by page for `natsfleet backup`, without changing it (ADR-0058)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from services.jetstream_node.api.handlers.request import Binary, Request
+from services.jetstream_node.backup.consumers import encode_saved_consumers
+from services.jetstream_node.backup.reader import BATCH_BYTES
+from services.jetstream_node.schema.errors import ApiError, invalid_json
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Stream
+from services.shared.engine import queries
+from services.shared.engine.operations import Archive, ConfirmLeadership
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
+
+SEQUENCE_MAX: Final = 1 << 62
+SEQUENCES_PER_PAGE: Final = 1 << 17
+PIECE_OVERHEAD_BYTES: Final = 128
+HELD_MAX: Final = 16
+"""The responses of one account that may be partly fetched. A further one displaces the oldest."""
+HELD_NS: Final = 60_000_000_000
+
+_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
+
+
+class ExportRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The JSON body of a request. A stream with another creation time than `created` counts as missing.
+
+    `state` and `consumers` give JSON with the configuration, the state and, for the latter, all positions. `messages`
+    gives archive entries, and `sequences` an encoded `SequenceSet`, both from the start of `first` to `last`. A request
+    with the `token` of a `Piece` fetches that response from `offset` on.
+    """
+
+    view: Literal["state", "consumers", "messages", "sequences"]
+    created: str = ""
+    first: _Number = 0
+    last: _Number = SEQUENCE_MAX
+    max_payload: _Number = SEQUENCE_MAX
+    token: _Number = 0
+    offset: _Number = 0
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A response in MessagePack, with up to `max_payload` of `total` bytes. Messages continue at `next_seq`, unless 0."""
+
+    token: int
+    total: int
+    next_seq: int
+    data: bytes
+
+
+class _Page(NamedTuple):
+    data: bytes
+    next_seq: int = 0
+
+
+class _Held(NamedTuple):
+    group: int
+    page: _Page
+    until_ns: int
+
+
+class ExportHandler:
+    """Keeps no state between requests, except for a response that exceeds `max_payload`."""
+
+    def __init__(self, store: StreamStore, *, max_payload: int) -> None:
+        self._store = store
+        self._max_payload = max_payload
+        self._held: defaultdict[str, dict[int, _Held]] = defaultdict(dict)
+        self._last_token = 0
+
+    async def handle(self, request: Request) -> Binary:
+        """Return the requested piece of a page."""
+        stream = request.stream()
+        request.read_scope.check_unrestricted("a backup")
+        try:
+            params = decode_json(request.body, ExportRequest)
+        except InvalidJsonError as error:
+            raise invalid_json(str(error)) from None
+        if params.created not in ("", stream.created):
+            raise ApiError(ErrorCode.STREAM_NOT_FOUND)
+        held, token = self._held[request.account.name], params.token
+        if not token:
+            page = await self._read(stream, params)
+            token = self._last_token = max(self._last_token + 1, request.now_ns)
+        elif (found := held.pop(token, None)) is not None and found.group == stream.group:
+            page = found.page
+        else:
+            raise ApiError(ErrorCode.UNAVAILABLE, "the rest of the response is gone; request it again")
+        end = params.offset + max(min(self._max_payload, params.max_payload) - PIECE_OVERHEAD_BYTES, 1)
+        if end < len(page.data):
+            held[token] = _Held(stream.group, page, request.now_ns + HELD_NS)
+        while held and (len(held) > HELD_MAX or next(iter(held.values())).until_ns < request.now_ns):
+            del held[next(iter(held))]
+        piece = Piece(token, len(page.data), page.next_seq, page.data[params.offset : end])
+        return Binary(msgspec.msgpack.encode(piece))
+
+    async def _read(self, stream: Stream, params: ExportRequest) -> _Page:
+        store, group = self._store, stream.group
+        if len(stream.assignment.hosts) > 1:
+            await store.operate(ConfirmLeadership(group))  # a deposed leader would miss messages and deletions
+        if params.view == "messages":
+            chunk = await store.operate(Archive(group, params.first, params.last, BATCH_BYTES))
+            return _Page(chunk.data, chunk.next_seq)
+        if params.view == "sequences":
+            return _Page(await store.query(group, queries.Sequences(params.first, params.last, SEQUENCES_PER_PAGE)))
+        head: dict[str, object] = {"config": stream.encoded_config, "created": stream.created}
+        # Positions come first, so that none is ahead of the state.
+        if params.view == "consumers":
+            head["consumers"] = encode_saved_consumers(await store.query(group, queries.ConsumerStates()))
+            head["sources"] = {str(each.index): each.seq for each in await store.query(group, queries.Sources())}
+        head["state"] = (await store.query(group, queries.InfoRequest())).state
+        return _Page(encode_json(head))

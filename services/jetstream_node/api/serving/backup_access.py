@@ -1,0 +1,97 @@
+"""Lets the system account back up and restore other accounts, as far as `fleet { backup_grant }` allows (ADR-0058).
+
+`ACCOUNT.BACKUP` lists the accounts. `ACCOUNT.BACKUP.<account>.<request>` runs a request of the API in one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+from urllib.parse import quote as escape
+from urllib.parse import unquote
+
+from msgspec.structs import replace
+
+from services.jetstream_node.api.handlers.request import Request, SyncHandler
+from services.jetstream_node.api.handlers.request_info import is_own_request
+from services.jetstream_node.api.handlers.responses import BackupAccounts
+from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.registry import Account, Registry
+from services.shared.config.options.node import BackupGrant
+from services.shared.engine.events import Delivery
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.quote import quote
+
+ENDPOINT: Final = "ACCOUNT.BACKUP"
+BACKUP_TOKENS: Final = ENDPOINT.split(".")
+_FORBIDDEN: Final = 403
+
+
+def account_prefix(account: str) -> str:
+    """Return the tokens that come between the API's prefix and a request for `account`, with their last dot."""
+    return f"{ENDPOINT}.{escape(account, safe='$').replace('.', '%2E')}."
+
+
+class BackupAccess:
+    """Matches the system account's requests below `ACCOUNT.BACKUP`. It grants nothing until `configure` is called."""
+
+    def __init__(self, dispatcher: ApiDispatcher, registry: Registry, machine: MetaStateMachine, *, node: str) -> None:
+        self._dispatcher = dispatcher
+        self._registry = registry
+        self._machine = machine
+        self._node = node
+        self._grant: BackupGrant = "none"
+        self._look_up: Callable[[str], None] | None = None
+
+    def configure(self, grant: BackupGrant, *, look_up: Callable[[str], None] | None) -> None:
+        """Set the grant. `look_up` asks the resolver for an account, if there is a resolver."""
+        self._grant, self._look_up = grant, look_up
+
+    def match(self, system: Account, tokens: list[str], event: Delivery) -> ApiCall | None:
+        """Return the call for the `tokens` after `ACCOUNT.BACKUP`. Its response goes to the system account."""
+        if not is_own_request(event.headers, account=system.name):
+            return None
+        if not tokens:
+            return self._check_grant("read", system, event) or _answer(system, event, self._list_accounts)
+        name, matched = unquote(tokens[0]), self._dispatcher.find(tokens[1:])
+        if matched is None or matched[0].backup_grant == "none":
+            error = ApiError(ErrorCode.BAD_REQUEST, "a backup grant does not include this request", code=_FORBIDDEN)
+            return _refuse(system, event, error)
+        if refusal := self._check_grant(matched[0].backup_grant, system, event):
+            return refusal
+        if (account := self._registry.find_account(name)) is not None:
+            return ApiCall(account, *matched, event)
+        if self._look_up is None or not is_public(name, KeyKind.ACCOUNT):
+            error = ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT, f"there is no account {quote(name)}")
+            return _refuse(system, event, error)
+        self._look_up(name)
+        return _refuse(system, event, ApiError(ErrorCode.UNAVAILABLE, f"the resolver has not supplied account {name}"))
+
+    def _check_grant(self, needed: BackupGrant, system: Account, event: Delivery) -> ApiCall | None:
+        """Every node without the grant refuses, since it may be the one that has the stream."""
+        if self._grant in (needed, "restore"):
+            return None
+        text = f"this needs `fleet {{ backup_grant: {needed} }}` on every JetStream node, and {self._node} lacks it"
+        call = _refuse(system, event, ApiError(ErrorCode.BAD_REQUEST, text, code=_FORBIDDEN))
+        return replace(call, endpoint=replace(call.endpoint, is_for_every_node=True))
+
+    def _list_accounts(self, request: Request) -> BackupAccounts:
+        return BackupAccounts(sorted({each.account for each in self._machine.assignments.values()}), is_system=True)
+
+
+def _answer(system: Account, event: Delivery, handler: SyncHandler) -> ApiCall:
+    """Return a call that the meta leader answers."""
+    endpoint = ApiEndpoint(ENDPOINT, "account_backup", lambda _: handler, is_system=True, handler=handler)
+    return ApiCall(system, endpoint, (), event)
+
+
+def _refuse(system: Account, event: Delivery, error: ApiError) -> ApiCall:
+    def fail(request: Request) -> BackupAccounts:
+        raise error
+
+    return _answer(system, event, fail)
