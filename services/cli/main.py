@@ -12,10 +12,12 @@ import sys
 ROLES = ("router", "jetstream_node", "resolver", "monitor")
 TOOLS = {
     "admin": "services.tools.admin",
+    "backup": "services.tools.backup.app",
     "health": "services.tools.probe",
     "init": "services.tools.init.app",
     "migrate": "services.tools.migrate.app",
     "redrive": "services.tools.redrive",
+    "restore": "services.tools.backup.restore_app",
     "rolling-upgrade": "services.tools.upgrade.app",
 }
 
@@ -40,6 +42,9 @@ Usage: natsfleet COMMAND [FLAGS]
                     replace the nodes of a cluster one at a time
   migrate --from URL --to URL
                     move streams and consumers from a running nats-server, or back
+  backup [list|verify|prune] LOCATION
+                    back up streams incrementally to a directory or an S3 bucket
+  restore LOCATION  restore a run of such a backup, in whole or in part
   redrive STREAM    send the dead letters in STREAM back to their origins
   container [FLAGS] prepare the image's container, then run `server`
   version [--json]  print version information

@@ -6,6 +6,7 @@ Configurations stay plain JSON: they are written back to the source, and a struc
 from __future__ import annotations
 
 import asyncio
+import copy
 import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
@@ -127,6 +128,12 @@ class JetStream:
         self._account = _AccountInfo()
         self._has_answered = False
 
+    def below(self, tokens: str) -> JetStream:
+        """Return a client on the same connection whose requests have `tokens` after the API's prefix."""
+        other = copy.copy(self)
+        other.prefix += tokens
+        return other
+
     @property
     def can_pause(self) -> bool:
         """Whether the server with the streams is nats-server 2.11 or later. Call `check_enabled` first."""
@@ -162,11 +169,11 @@ class JetStream:
                 raise
         return None
 
-    async def names(self, endpoint: str) -> list[str]:
+    async def names(self, endpoint: str, **filters: str) -> list[str]:
         """Collect all pages of a NAMES request. LIST would omit offline streams and consumers."""
         names: list[str] = []
         while True:
-            page = await self.read(_Page, endpoint, {"offset": len(names)})
+            page = await self.read(_Page, endpoint, {"offset": len(names), **filters})
             names += (items := page.streams or page.consumers or [])
             if not items or len(names) >= page.total:
                 return names
@@ -209,8 +216,13 @@ class JetStream:
         """Ask for the release and domain of the server with the streams. Raise ApiError without JetStream."""
         self._account = await self.read(_AccountInfo, "INFO")
 
-    async def request(self, subject: str, body: bytes, *, headers: bytes = b"", timeout_s: float = 0) -> bytes:
-        """Send one request to any subject, without retrying. Raise ApiError if it fails or its response is an error."""
+    async def request(
+        self, subject: str, body: bytes, *, headers: bytes = b"", timeout_s: float = 0, is_binary: bool = False
+    ) -> bytes:
+        """Send one request to any subject, without retrying. Raise ApiError if it fails or its response is an error.
+
+        If the response `is_binary`, only an error is JSON.
+        """
         endpoint = subject.removeprefix(self.prefix)
         try:
             reply = await self.client.request(subject, body, headers=headers, timeout_s=timeout_s)
@@ -222,7 +234,7 @@ class JetStream:
                 ErrorCode.UNAVAILABLE if error.is_transient else ErrorCode.BAD_REQUEST,
             ) from None
         self._has_answered = True
-        return self.check(reply.payload, endpoint)
+        return reply.payload if is_binary and reply.payload[:1] != b"{" else self.check(reply.payload, endpoint)
 
     def check(self, response: bytes, endpoint: str) -> bytes:
         """Return a response, or raise ApiError if it is an error."""

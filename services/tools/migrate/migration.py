@@ -10,18 +10,15 @@ from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_K
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.journal import Journal, StreamRecord
-from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states, load
+from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states, load, stage_config
 from services.tools.migrate.selection import Settings, list_session_streams, select_streams
 from services.tools.migrate.verify import Verdict, verify
 
 SETTLE_ATTEMPTS: Final = 20
-_WHILE_STAGED: Final[JsonObject] = {"sealed": False, "consumer_limits": {}, "max_consumers": (1 << 31) - 1}
-"""Limits on consumers apply from the activation on. Existing consumers may be older than them, and would inherit them."""
 
 
 def _warn_about_settings(name: str, record: StreamRecord) -> None:
@@ -151,8 +148,7 @@ class Migration:
         self._save()
         for name, record in self.streams.items():
             if await self._target.find_stream(name) is None:
-                config = self._settings.adapt(record.config) | _WHILE_STAGED
-                config["metadata"] = (config.get("metadata") or {}) | {STAGED_KEY: record.created}
+                config = stage_config(self._settings.adapt(record.config), record.created)
                 await self._target.call(f"STREAM.CREATE.{name}", config)
             if check_consumers:
                 await copy_consumers(self._target, name, record.consumers)

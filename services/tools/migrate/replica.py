@@ -11,7 +11,7 @@ import msgspec
 from services.jetstream_node.api.handlers.stream_import import Fragment, ImportBatch, RemovedRange
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState
-from services.jetstream_node.schema.metadata_keys import ORDER_KEY
+from services.jetstream_node.schema.metadata_keys import ORDER_KEY, STAGED_KEY
 from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState, retry
 from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
@@ -25,6 +25,13 @@ DELETED_LIST_MAX: Final = 1_000_000
 """Above this many interior deletes, gaps are derived from the messages instead of the server's list."""
 DELETED_ENTRY_BYTES: Final = 32
 RANGES_PER_BATCH: Final = 10_000
+_WHILE_STAGED: Final[JsonObject] = {"sealed": False, "consumer_limits": {}, "max_consumers": (1 << 31) - 1}
+"""Limits on consumers apply from the activation on. Existing consumers may be older than them, and would inherit them."""
+
+
+def stage_config(config: JsonObject, marker: str) -> JsonObject:
+    """Return the configuration of a stream while it is staged. `marker` identifies what it is a copy of."""
+    return config | _WHILE_STAGED | {"metadata": (config.get("metadata") or {}) | {STAGED_KEY: marker}}
 
 
 async def copy_messages(source: JetStream, target: JetStream, stream: StreamInfo) -> StreamState:

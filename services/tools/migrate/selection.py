@@ -25,8 +25,13 @@ class Settings(NamedTuple):
 
     def adapt(self, config: JsonObject) -> JsonObject:
         """Return a stream's configuration with the replica count and placement that the copy gets."""
-        kept = {key: value for key, value in config.items() if key != "placement" or not self.drop_placement}
-        return kept | {"num_replicas": self.replicas or config["num_replicas"]}
+        return adapt_config(config, replicas=self.replicas, drop_placement=self.drop_placement)
+
+
+def adapt_config(config: JsonObject, *, replicas: int | None, drop_placement: bool) -> JsonObject:
+    """Return a stream's configuration with another replica count, or without its placement."""
+    kept = {key: value for key, value in config.items() if key != "placement" or not drop_placement}
+    return kept | {"num_replicas": replicas or config["num_replicas"]}
 
 
 def list_session_streams(names: Collection[str], *, is_return: bool = False) -> list[str]:

@@ -1,0 +1,81 @@
+"""What a login reaches: the JetStream API of its own account or, through a grant, of all, and the resolver's JWTs."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from services.jetstream_node.api.handlers.responses import BackupAccounts
+from services.jetstream_node.api.serving.backup_access import ENDPOINT, account_prefix
+from services.resolver.claims_handler import SUPERSEDED
+from services.shared.client.client import Client, RequestError
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import ApiError, JetStream
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.tools.backup.manifest import printable
+
+_PACK: Final = "$SYS.REQ.CLAIMS.PACK"
+_UPDATE: Final = "$SYS.REQ.CLAIMS.UPDATE"
+
+
+class _ClaimsError(msgspec.Struct, frozen=True):
+    description: str = ""
+
+
+class _ClaimsResponse(msgspec.Struct, frozen=True):
+    error: _ClaimsError | None = None
+
+
+class Deployment:
+    """`accounts` has the login's own account or, if it `is_system`, those with streams."""
+
+    def __init__(self, js: JetStream, listed: BackupAccounts) -> None:
+        self._js = js
+        self.accounts: Final = listed.accounts
+        self.is_system: Final = listed.is_system
+
+    @property
+    def is_connected(self) -> bool:
+        return self._js.client.is_connected
+
+    def api(self, account: str) -> JetStream:
+        """Return the API of an account. Any other than a system login has only its own."""
+        return self._js.below(account_prefix(account)) if self.is_system else self._js
+
+    async def fetch_jwts(self) -> dict[str, str] | None:
+        """Return the unexpired JWTs of a full resolver by account, or None if there is no such resolver."""
+        client, jwts = self._js.client, dict[str, str]()
+        await client.connect()
+        with client.inbox(timeout_s=0) as inbox:
+            inbox.asked = _PACK
+            client.publish(_PACK, reply=inbox.subject)
+            try:
+                while (message := await inbox.next()).payload:
+                    account, _, jwt = message.payload.decode(errors="replace").partition("|")
+                    jwts[account] = jwt
+            except RequestError as error:
+                raise CommandError(f"cannot read the resolver's JWTs: {error}; --no-jwts leaves them out") from None
+        return None if message.status.startswith("503") else jwts
+
+    async def push_jwt(self, account: str, jwt: str) -> bool:
+        """Store a JWT in the resolvers. Return False if they keep a newer one."""
+        try:
+            reply = await self._js.client.request(_UPDATE, jwt.encode())
+            cause = (self._js.decode(reply.payload, _ClaimsResponse).error or _ClaimsError()).description
+        except RequestError as error:
+            cause = f"no resolver with a directory has answered ({error})"
+        if cause and SUPERSEDED not in cause:
+            raise CommandError(f"cannot restore the JWT of {printable(account)}: {cause}; --no-jwts leaves JWTs out")
+        return not cause
+
+
+async def open_deployment(client: Client) -> Deployment:
+    """Find out which accounts the login may back up. Raise CommandError if there is none."""
+    js = JetStream(client, side="server")
+    try:
+        return Deployment(js, await js.read(BackupAccounts, ENDPOINT))
+    except ApiError as error:
+        if error.err_code != ErrorCode.UNAVAILABLE:
+            raise
+        raise CommandError(f"{error}. nats-server, and natsfleet up to 0.3.0, lack this request") from None

@@ -1,0 +1,104 @@
+"""Reads one stream through `STREAM.EXPORT`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from services.jetstream_node.api.handlers.stream_export import SEQUENCE_MAX, ExportRequest, Piece
+from services.jetstream_node.backup.consumers import SavedConsumer
+from services.shared.client.errors import CommandError
+from services.shared.client.jetstream import JetStream, retry
+from services.shared.engine.native import SequenceSet
+from services.shared.engine.queries import StreamState
+from services.shared.wire.go_json.fields import JsonObject
+
+CHUNK_BYTES: Final = 8 << 20
+
+
+class Head(msgspec.Struct, frozen=True):
+    """A stream without its messages. No position is ahead of `state`."""
+
+    config: JsonObject
+    created: str
+    state: StreamState
+    consumers: dict[str, SavedConsumer] = {}
+    sources: dict[int, int] = {}
+
+
+class Page(NamedTuple):
+    """`next_seq` is 0 if the stream had no further message in the range at the moment of the read."""
+
+    data: bytes
+    next_seq: int
+
+
+class StreamReader:
+    """Follows the stream that `begin` finds. Once that is deleted, every read raises ApiError with STREAM_NOT_FOUND."""
+
+    def __init__(self, js: JetStream, name: str) -> None:
+        self._js = js
+        self._subject = f"{js.prefix}STREAM.EXPORT.{name}"
+        self._created = ""
+        self.received_bytes = 0
+
+    async def begin(self, *, consumers: bool = False) -> Head:
+        """Return the head of the stream that has the name now."""
+        self._created = ""
+        head = await self.head(consumers=consumers)
+        self._created = head.created
+        return head
+
+    async def head(self, *, consumers: bool = False) -> Head:
+        page = await self._fetch(ExportRequest(view="consumers" if consumers else "state"))
+        return self._js.decode(page.data, Head)
+
+    async def sequences(self, state: StreamState, *, last: int) -> SequenceSet:
+        """Return the sequences up to `last` that the stream holds, as of `state` or later."""
+        found, last = SequenceSet(), min(last, state.last_seq)
+        if state.messages and not state.num_deleted:
+            found.add_range(state.first_seq, last)
+        while state.num_deleted and found.last() < last:
+            page = await self._fetch(ExportRequest(view="sequences", first=found.last() + 1, last=last))
+            if not page.data:
+                break
+            found.add_encoded(page.data)
+        return found
+
+    async def page(self, first: int, last: int) -> Page:
+        """Return the first messages of a range."""
+        return await self._fetch(ExportRequest(view="messages", first=first, last=last))
+
+    async def chunks(self, first: int, last: int = SEQUENCE_MAX) -> AsyncIterator[bytes]:
+        """Yield the messages of a range, about `CHUNK_BYTES` at a time."""
+        parts: list[bytes] = []
+        while 0 < first <= last:
+            data, first = await self.page(first, last)
+            parts += [data] if data else []
+            if parts and (not first or sum(map(len, parts)) >= CHUNK_BYTES):
+                yield b"".join(parts)
+                parts = []
+
+    async def _fetch(self, request: ExportRequest) -> Page:
+        js = self._js
+        request = replace(request, created=self._created, max_payload=js.client.info.max_payload)
+
+        async def fetch() -> Page:
+            data, token = bytearray(), 0
+            while True:
+                body = msgspec.json.encode(replace(request, token=token, offset=len(data)))
+                response = await js.request(self._subject, body, is_binary=True)
+                self.received_bytes += len(response)
+                try:
+                    piece = msgspec.msgpack.decode(response, type=Piece)
+                except msgspec.DecodeError as error:
+                    raise CommandError(f"the response on {self._subject} is not from JetStream: {error}") from None
+                data += piece.data
+                if len(data) >= piece.total:
+                    return Page(bytes(data), piece.next_seq)
+                token = piece.token
+
+        return await retry(fetch)

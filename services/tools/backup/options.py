@@ -1,0 +1,73 @@
+"""The arguments that `natsfleet backup` and `natsfleet restore` share."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from pathlib import Path
+
+from services.shared.client.errors import CommandError
+from services.shared.files.text import TextEncodingError, decode_text
+from services.shared.process.command_line import add_json_option
+from services.tools.backup.manifest import Scope
+from services.tools.backup.storage import DirectoryStorage, Storage
+
+
+def add_location_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "location",
+        metavar="LOCATION",
+        help="a directory, or s3://BUCKET/PREFIX with $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY and, if needed, "
+        "$AWS_SESSION_TOKEN, $AWS_REGION, $AWS_ENDPOINT_URL and $AWS_CA_BUNDLE",
+    )
+    parser.add_argument("--passphrase-file", metavar="FILE", type=Path, help="the passphrase of an encrypted backup")
+    add_json_option(parser)
+
+
+def add_scope_options(parser: argparse.ArgumentParser) -> None:
+    for flag, text in (("--account", "only this account"), ("--stream", "only this stream, such as KV_settings")):
+        parser.add_argument(
+            flag, action="append", default=[], type=_parse_name, metavar="NAME", help=f"{text}; may be repeated"
+        )
+    parser.add_argument("--no-jwts", action="store_true", help="leave out the resolver's JWTs")
+
+
+def read_scope(options: argparse.Namespace) -> Scope:
+    return Scope(sorted(set(options.account)), sorted(set(options.stream)))
+
+
+def _parse_name(text: str) -> str:
+    if not text or text != text.encode(errors="replace").decode():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid name")
+    return text
+
+
+def parse_count(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
+    return int(text)
+
+
+def open_storage(location: str) -> Storage:
+    if location.startswith("s3://"):
+        from services.tools.backup.s3 import S3Storage  # Lazy import of the S3 library.
+
+        return S3Storage(location, os.environ)
+    if not location or "://" in location:
+        raise CommandError("the location must be a directory or s3://BUCKET/PREFIX")
+    if os.path.exists(location) and not os.path.isdir(location):
+        raise CommandError(f"{location} is not a directory")
+    return DirectoryStorage(Path(location))
+
+
+def read_passphrase(path: Path | None) -> str:
+    """Return the passphrase in a file, whatever its encoding and line ends, or an empty string without a file."""
+    if path is None:
+        return ""
+    try:
+        passphrase = decode_text(path.read_bytes()).replace("\r\n", "\n").strip()
+    except TextEncodingError:  # its text would show a byte of the passphrase
+        raise CommandError(f"{path} is not a text file; save it as UTF-8") from None
+    if not passphrase:
+        raise CommandError(f"{path} has no passphrase")
+    return passphrase

@@ -1,0 +1,84 @@
+"""The command line of `natsfleet restore`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+from datetime import datetime
+
+from services.shared.client.client import connect
+from services.shared.client.errors import CommandError
+from services.shared.client.settings import add_connection_options, resolve_settings
+from services.shared.process.command_line import command_parser
+from services.tools.backup.deployment import open_deployment
+from services.tools.backup.manifest import Run
+from services.tools.backup.options import (
+    add_location_options,
+    add_scope_options,
+    open_storage,
+    parse_count,
+    read_passphrase,
+    read_scope,
+)
+from services.tools.backup.repository import Repository
+from services.tools.backup.restore import Restore, RestoreResult, RestoreSettings
+from services.tools.backup.upkeep import select_runs
+from services.tools.command import run_command
+
+
+def main(arguments: list[str]) -> int:
+    """Run the command and return the exit code."""
+    parser = command_parser(
+        "natsfleet restore",
+        "Restores a run of `natsfleet backup`, by default the newest, into the account of the login. A user of the system "
+        "account restores each account under its own name, which needs `fleet { backup_grant: restore }`.",
+        example="natsfleet restore s3://backups/nats --time 2026-12-24T18:00Z --stream ORDERS --creds app.creds",
+    )
+    add_location_options(parser)
+    which = parser.add_mutually_exclusive_group()
+    which.add_argument("--run", type=parse_count, metavar="N", help="restore this run")
+    which.add_argument("--time", type=_parse_time, help="restore the newest run that had finished by this time")
+    add_scope_options(parser)
+    existing = parser.add_mutually_exclusive_group()
+    for flag, policy, text in (("--skip-existing", "skip", "keep"), ("--replace", "replace", "delete and restore")):
+        existing.add_argument(
+            flag, dest="existing", action="store_const", const=policy, help=f"{text} the streams that exist"
+        )
+    parser.add_argument("--replicas", type=int, choices=range(1, 6), help="replica count (default: as in the backup)")
+    parser.add_argument("--drop-placement", action="store_true", help="leave out the placement cluster and tags")
+    parser.add_argument("--dry-run", action="store_true", help="say what would be restored, and change nothing")
+    add_connection_options(parser)
+    options = parser.parse_args(arguments)
+    return run_command(parser.prog, lambda: asyncio.run(_restore(options)), as_json=options.json)
+
+
+def _parse_time(text: str) -> datetime:
+    try:
+        if (time := datetime.fromisoformat(text)).tzinfo is not None:
+            return time
+    except ValueError:
+        pass
+    raise argparse.ArgumentTypeError(f"{text!r} is not a time with a zone, such as 2026-12-24T18:00Z")
+
+
+def _choose_run(repository: Repository, *, number: int | None, time: datetime | None) -> Run:
+    for each in reversed(select_runs(repository, number)):
+        run = repository.read_run(each)
+        if time is None or datetime.fromisoformat(run.finished) <= time:
+            return run
+    raise CommandError(f"no kept run had finished by then; the oldest finished at {run.finished}")
+
+
+async def _restore(options: argparse.Namespace) -> RestoreResult:
+    repository = Repository(open_storage(options.location), read_passphrase(options.passphrase_file))
+    run = _choose_run(repository, number=options.run, time=options.time)
+    settings = RestoreSettings(
+        scope=read_scope(options),
+        existing=options.existing or "refuse",
+        replicas=options.replicas,
+        drop_placement=options.drop_placement,
+        with_jwts=not options.no_jwts,
+    )
+    async with connect(resolve_settings(options, os.environ)) as client:
+        return await Restore(await open_deployment(client), repository, run, settings).run(is_dry_run=options.dry_run)
