@@ -7,7 +7,7 @@ import re
 import shutil
 import subprocess
 import termios
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -46,12 +46,15 @@ class ToolResult:
 class Tool:
     """A tool with a private home directory, so that the user's configuration cannot affect it."""
 
-    def __init__(self, name: str, *, home: Path, base_args: Sequence[str] = ()) -> None:
+    def __init__(
+        self, name: str, *, home: Path, base_args: Sequence[str] = (), environment: Mapping[str, str] | None = None
+    ) -> None:
         self._command = [find_tool(name), *base_args]
         self.home = home
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"], "TERM": "dumb", "NO_COLOR": "1"}
         # The `nats` CLI takes its home directory from the user database, and not from HOME.
         self._environment["XDG_CONFIG_HOME"] = str(home / ".config")
+        self._environment |= environment or {}
 
     async def run(
         self, *args: str, stdin: bytes = b"", fails: bool = False, within_s: float = TOOL_TIMEOUT_S

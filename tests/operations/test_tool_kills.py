@@ -1,4 +1,4 @@
-"""`migrate` and `redrive` are killed after each request that changes something, and then run again."""
+"""`migrate`, `redrive` and `restore` are killed after each request that changes something, and then run again."""
 
 import itertools
 import re
@@ -20,7 +20,7 @@ from tests.operations.host import tcp_server
 from tests.operations.samples import HOUR_NS, contents, fetch, sequences, start_release
 
 _PUBLISH = re.compile(rb"(?m)^H?PUB (\S+)")
-_READ = re.compile(rb"\$JS\.API\.(INFO|\w+\.(INFO|NAMES|LIST|MSG\.GET|MSG\.NEXT))")
+_READ = re.compile(rb"\$JS\.API\.(INFO|\w+\.(INFO|NAMES|LIST|BACKUP|EXPORT|MSG\.GET|MSG\.NEXT))")
 
 
 class Killer(ExitStack):
@@ -125,3 +125,34 @@ async def test_redrive_sends_each_letter_once_after_a_kill_at_any_step(fleet, ki
             if not was_killed:
                 break
     assert step == 5
+
+
+async def test_restore_of_a_backup_finishes_after_a_kill_at_any_step(fleet, killer, tmp_path):
+    """A stream that is active already keeps what clients have added, although the command says `--replace`."""
+    fleet.start("n1", fleet.jetstream("n1"))
+    natsfleet, names = Tool(find_natsfleet(), home=tmp_path), ["A", "B"]
+    restore = ["restore", "backup", "--replace", "-s", killer.url(fleet["n1"])]
+    async with jetstream_client(fleet["n1"]) as js:
+        for name, retention in zip(names, ("limits", "workqueue"), strict=True):
+            await js.create_stream(name, retention=retention)
+            await js.create_consumer(name, "worker", ack_wait=HOUR_NS)
+            for number in range(3):
+                await js.publish(f"{name}.a", b"%d" % number)
+            await js.ack((await fetch(js, name, "worker", 2))[0])
+        await js.wait_for_messages("B", 2)
+        expected, kept_writes = await contents(js, names), 0
+        await natsfleet.run("backup", "backup", "-s", killer.url(fleet["n1"]))
+        for step in itertools.count(1):
+            if not await killer.run(natsfleet, *restore, step=step):
+                break
+            configs = [(await js.try_api(f"STREAM.INFO.{name}")).get("config") for name in names]
+            is_half_active = all(configs) and ["migrating" in str(each) for each in configs] == [False, True]
+            if is_half_active:
+                kept_writes += (await js.publish("A.a"))["seq"] == 4
+            await natsfleet.run(*restore)
+            if is_half_active:
+                assert (await js.state("A"))["last_seq"] == 4
+            else:
+                assert await contents(js, names) == expected, step
+            assert "seq" in await js.publish("B.a"), step
+    assert step > 15 and kept_writes

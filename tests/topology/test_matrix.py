@@ -10,6 +10,7 @@ from tests.faults.lengths import is_long_run
 from tests.kit.deployments import deployment
 from tests.kit.lab import lab_of_hosts
 from tests.kit.servers import ServerKind
+from tests.topology.backup_scenarios import incremental_backup
 from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.key_order_scenarios import key_order
 from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
@@ -18,6 +19,8 @@ from tests.topology.rate_limit_scenarios import rate_limited_publisher, with_lim
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
+
+OWN_SCENARIOS = (dead_letters, key_order, api_reads_after_write, incremental_backup)
 
 
 def has_mqtt(place, kind):
@@ -31,7 +34,7 @@ def applies(place, kind, site, scenario):
     """
     if scenario in (mqtt_session, rate_limited_publisher):
         return has_mqtt(place, kind)
-    if scenario in (dead_letters, key_order, api_reads_after_write):
+    if scenario in OWN_SCENARIOS:
         return kind is ServerKind.NATSFLEET
     if scenario in (direct_get_after_write, direct_get_from_mirror):
         return kind is ServerKind.NATSFLEET  # nats-server does not mark stale answers
@@ -58,7 +61,7 @@ CELLS = [
         id=f"{'lab' if place is lab_of_hosts else kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
     for place, kind, layout, site in SITES
-    for scenario in (*SCENARIOS, dead_letters, key_order, api_reads_after_write, mqtt_session, rate_limited_publisher)
+    for scenario in (*SCENARIOS, *OWN_SCENARIOS, mqtt_session, rate_limited_publisher)
     if applies(place, kind, site, scenario)
 ]
 
