@@ -13,6 +13,7 @@ from tests.kit import jwts
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.mqtt import mqtt_block
 from tests.kit.restricted_reads import users
 from tests.kit.s3_server import BUCKET
 from tests.kit.servers import REPOSITORY, find_natsfleet
@@ -241,6 +242,21 @@ async def test_jwts_and_their_streams_are_restored_onto_empty_nodes(fleet, tmp_p
     assert "jwt updated" in await nats(new, system, "request", "--raw", "$SYS.REQ.CLAIMS.UPDATE", newer)
     assert "keeps its newer JWT" in (await natsfleet.run("restore", *flags, url(new), "--skip-existing")).out
     assert (tmp_path / "jwt-b1" / f"{idle.public}.jwt").read_text() == newer
+
+
+async def test_mqtt_sessions_and_retained_messages_are_restored(fleet, tmp_path, mqtt5):
+    for name in ("old", "new"):
+        fleet.start(name, fleet.jetstream(name) + mqtt_block())
+    device = await mqtt5(fleet["old"], "device", SessionExpiryInterval=600)
+    await device.subscribe("commands/#", 1)
+    await device.disconnect()
+    await (await mqtt5(fleet["old"])).publish("commands/a", "queued", 1, retain=True)
+    await Commands(tmp_path, fleet["old"], user="").run("backup")
+    await Commands(tmp_path, fleet["new"], user="").run("restore")
+    device, other = await mqtt5(fleet["new"], "device", clean=False), await mqtt5(fleet["new"])
+    assert device.session_present and await device.payloads(1) == [b"queued"]
+    await other.subscribe("commands/+")
+    assert await other.payloads(1) == [b"queued"]
 
 
 async def test_commands_of_the_how_to(fleet, s3, tmp_path):
