@@ -17,7 +17,6 @@ from tests.kit.s3_server import BUCKET, SECRET_KEY
 from tests.operations.backup.commands import Commands, flip_bit, publish_random
 from tests.operations.samples import contents, fetch, sequences
 
-FORMAT_1 = Path(__file__).with_name("format_1")
 HEADER = "natsfleet-backup.json"
 
 
@@ -36,6 +35,10 @@ async def back_up_twice(commands, js):
         await commands.run("backup")
 
 
+def unpack_format_1(commands, kind):
+    shutil.unpack_archive(Path(__file__).with_name(f"format_1_{kind}.zip"), commands.folder)
+
+
 def encrypt(commands, content=b"correct horse\n"):
     (commands.tool.home / "passphrase").write_bytes(content)
     commands.flags = ["--passphrase-file=passphrase"]
@@ -44,7 +47,7 @@ def encrypt(commands, content=b"correct horse\n"):
 @pytest.mark.parametrize("kind", ["plain", "encrypted"])
 async def test_format_1_is_restored_and_continued(commands, js, kind):
     """Never write these files again: they stand for the backups that users have."""
-    shutil.copytree(FORMAT_1 / kind, commands.folder)
+    unpack_format_1(commands, kind)
     if kind == "encrypted":
         encrypt(commands)
     assert (await commands.run("verify"))["runs"] == [1, 2]
@@ -64,7 +67,7 @@ async def test_format_1_is_restored_and_continued(commands, js, kind):
 
 
 async def test_unknown_format_version_is_refused(commands):
-    shutil.copytree(FORMAT_1 / "plain", commands.folder)
+    unpack_format_1(commands, "plain")
     (commands.folder / HEADER).write_text('{"version": 2, "other": []}')
     before = {path: path.read_bytes() for path in commands.folder.rglob("*") if path.is_file()}
     for command in (["backup"], ["restore"], ["list"], ["verify"], ["prune", "--keep-last=1"]):
@@ -165,7 +168,7 @@ async def test_prune_keeps_what_the_kept_runs_need(anywhere, js):
 
 
 async def test_prune_by_age_keeps_the_newest_run_and_foreign_files(commands):
-    shutil.copytree(FORMAT_1 / "plain", commands.folder)
+    unpack_format_1(commands, "plain")
     (commands.folder / "data/notes.txt").write_text("not ours")
     assert (await commands.run("prune", "--keep-within=1s"))["removed_runs"] == [1]
     assert (await commands.run("verify"))["runs"] == [2] and (commands.folder / "data/notes.txt").exists()
