@@ -23,6 +23,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with: {go-version: stable, cache: false}
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
       - run: sudo --preserve-env env "PATH=$PATH" make ${{ matrix.target }}
 
   # The oldest interpreter is also tested with the lowest dependencies.
@@ -32,6 +34,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with: {go-version: stable, cache: false}
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
       - uses: actions/setup-python@v5
         with:
           python-version: |

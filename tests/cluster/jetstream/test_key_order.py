@@ -145,3 +145,12 @@ async def test_migration_keeps_the_position(fleet, server):
     await trio.run_process([find_natsfleet(), "migrate", "--from", source, "--to", target])
     async with jetstream_client(fleet["n2"]) as js:
         await check_passed_over(js)
+
+
+async def test_incremental_backup_keeps_the_position(server, tmp_path):
+    place = [str(tmp_path / "backup"), "--server", f"nats://127.0.0.1:{server.client_port}"]
+    async with jetstream_client(server) as js:
+        await pass_over_without_pending(js)
+        await trio.run_process([find_natsfleet(), "backup", *place])
+        await trio.run_process([find_natsfleet(), "restore", *place, "--replace"])
+        await check_passed_over(js)

@@ -278,7 +278,8 @@ impl Observer {
         let chosen = self.held.iter().nth(number as usize % self.held.len().max(1)).copied().unwrap_or(0);
         match operation {
             0..=19 => (0..=number % 7).for_each(|offset| {
-                let (key, is_selected) = ((number * offset / 3 + number).pow(2) % 11, (number + offset) % 5 > 0);
+                let (key, is_selected) =
+                    ((number * offset / 3 + number).pow(2) % 11, !(number + offset).is_multiple_of(5));
                 harness.publish_with(&format!("a.{is_selected}.{key}"), &[&format!("Id: {key}")], "x");
                 self.open.extend(is_selected.then_some((harness.stream.store().totals().last_seq, key)));
             }),
