@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from contextlib import suppress
 
 import pytest
 import trio
@@ -293,3 +294,23 @@ async def test_secure_delete_after_a_crash_overwrites_stale_records_and_keeps_ot
     cluster.stop("n1")
     assert (await verify(cluster))[0] == 0
     assert await payloads(cluster.start(jetstream=KEY), [20, 21, 22]) == [b"order 20", b"", b"x" * (300 << 10)]
+
+
+async def test_power_loss_while_a_wal_segment_is_reused_is_not_taken_for_damage(fleet):
+    (fleet.folder / "n1").mkdir()
+    power = PowerLossSimulator(fleet.folder / "n1")
+    environment = power.environment() | {"UNSYNCED_KILL_AFTER_RENAME_OF": ".spare"}
+    cluster = await seeded(fleet, KEY, options={"n1": {"more_environment": environment}})
+    async with cluster.client() as js:
+        await js.create_stream("BUSY", max_msgs=1)
+
+        async def has_reused_a_segment():
+            with suppress(trio.BrokenResourceError):
+                await js.client.send(b"PUB BUSY.a 500000\r\n%b\r\n" % bytes(500_000) * 2)
+            return not fleet["n1"].is_running()
+
+        await eventually(has_reused_a_segment, within_s=90)
+    fleet.kill("n1")
+    power.cut_power()
+    await OperatedCluster(fleet, 1).start(jetstream=KEY).check_serving()
+    assert "damaged" not in fleet["n1"].log_text() and "is missing" not in fleet["n1"].log_text()

@@ -2,13 +2,15 @@
  *
  * UNSYNCED_BELOW is the directory to watch, and UNSYNCED_NOTES the directory for the records. Old data is recorded
  * before each write and discarded on fsync. The records outlive the process; `tests/kit/power_loss.py` documents their
- * format and applies them.
+ * format and applies them. With UNSYNCED_KILL_AFTER_RENAME_OF, the process group is killed once it has renamed a file
+ * whose name contains that text.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -217,6 +219,8 @@ int rename(const char *from, const char *to) {
         append_undo(to_dir, "names", line,
              snprintf(line, sizeof line, "renamed\t%llu\t%s\t%s\t%s\n", (unsigned long long)from_dir, from_name,
                       to_name, backup_name));
+    const char *last_suffix = getenv("UNSYNCED_KILL_AFTER_RENAME_OF");
+    if (!failed && last_suffix && strstr(from_name, last_suffix)) kill(0, SIGKILL);
     pthread_mutex_unlock(&undo_lock);
     errno = error;
     return failed;

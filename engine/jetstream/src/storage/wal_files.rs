@@ -75,6 +75,8 @@ pub struct WalDir {
     keys: Keys,
     open: BTreeMap<u64, Segment>,
     spares: Vec<(PathBuf, u64)>,
+    /// A segment has become a spare, and a power failure may still bring it back as a segment.
+    has_unsynced_spare: bool,
     payloads: Payloads,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
@@ -131,6 +133,7 @@ impl WalDir {
             keys,
             open: BTreeMap::new(),
             spares,
+            has_unsynced_spare: false,
             payloads: Payloads::default(),
             recycles: true,
             writes_through: false,
@@ -209,6 +212,9 @@ impl WalDir {
         let is_direct = self.writes_through && !self.keys.is_enabled();
         let bytes = if is_direct { bytes.next_multiple_of(BLOCK_BYTES as u64) } else { self.keys.file_bytes(bytes) };
         let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
+        if spare.is_none() || self.keys.is_enabled() {
+            self.sync_spares()?;
+        }
         if spare.is_none() {
             // The spares have an obsolete size.
             let handles: Vec<File> = self.spares.iter().filter_map(|(spare, _)| File::open(spare).ok()).collect();
@@ -262,6 +268,7 @@ impl WalDir {
         self.output.take_if(|(active, _)| *active == segment);
         let path = self.path(segment);
         if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
+            self.sync_spares()?;
             fs::remove_file(path)?;
             self.close_removed(removed);
             return Ok(());
@@ -269,6 +276,17 @@ impl WalDir {
         let spare = path.with_extension("spare");
         fs::rename(path, &spare)?;
         self.spares.push((spare, bytes));
+        self.has_unsynced_spare = true;
+        Ok(())
+    }
+
+    /// Makes the names of the spares durable. Call before a spare gets a new encryption header or a later file is removed.
+    /// A segment that came back after that would be unreadable or followed by a gap, and both count as damage.
+    fn sync_spares(&mut self) -> io::Result<()> {
+        if self.has_unsynced_spare {
+            self.directory_handle.sync_all()?;
+            self.has_unsynced_spare = false;
+        }
         Ok(())
     }
 
