@@ -50,7 +50,7 @@ fn ordered_consumers_deliver_each_key_in_order() {
     let config = |seed: u64| ConsumerSimConfig {
         nodes: [1, 3, 3, 5][seed as usize % 4],
         steps: STEPS,
-        has_damage: seed % 3 == 0,
+        has_damage: seed.is_multiple_of(3),
         is_ordered: true,
         is_traced: false,
     };

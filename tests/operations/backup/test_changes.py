@@ -252,7 +252,7 @@ async def test_dead_letter_stream_is_needed_and_keeps_working(commands, js):
 async def test_expired_messages_are_reported(commands, js):
     await js.create_stream("S", allow_msg_ttl=True)
     await js.publish("S.a", b"stays")
-    await js.publish("S.a", b"expires", "Nats-TTL: 5s")
+    await js.publish("S.a", b"expires", "Nats-TTL: 15s")
     assert (await commands.run("backup"))["messages"] == 2
     await js.wait_for_messages("S", 1)
     (stream,) = (await commands.run("restore", "--replace"))["streams"]
