@@ -71,3 +71,13 @@ fn simulation_with_consumers_is_deterministic() {
         assert_eq!(run(seed, 3, 500, true), run(seed, 3, 500, true));
     }
 }
+
+/// With these seeds, a message loses its index entry and its record, and so its subject, until it is repaired.
+#[test]
+fn message_with_an_unknown_subject_is_not_overtaken() {
+    let config = || ConsumerSimConfig { nodes: 5, steps: 3000, has_damage: true, is_ordered: true, is_traced: false };
+    for seed in [1_756_367_198_827_303, 1_756_367_198_827_339] {
+        let outcome = sum_over(seed..seed + 1, |seed| run_with(seed, config()), ConsumerOutcome::add);
+        assert!(outcome.repaired > 0, "{outcome:?}");
+    }
+}

@@ -428,6 +428,11 @@ impl<B: BlockStorage> Store<B> {
         self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
     }
 
+    /// Like `subject_name_of`, but `None` while the message's index entry and record are both damaged.
+    pub(crate) fn known_subject_of(&self, seq: u64) -> Option<&[u8]> {
+        self.subject_name_of(seq).filter(|&name| name != damage::UNKNOWN_SUBJECT)
+    }
+
     /// Returns the size that the API reports for a message, without reading it.
     pub fn size_of(&self, seq: u64) -> Option<u64> {
         self.locate_live(seq).map(|(at, slot)| self.accounted_size(at, slot))
