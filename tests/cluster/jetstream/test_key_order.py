@@ -142,7 +142,7 @@ async def test_migration_keeps_the_position(fleet, server):
     async with jetstream_client(server) as js:
         await pass_over_without_pending(js)
     source, target = (f"nats://127.0.0.1:{fleet[name].client_port}" for name in ("n1", "n2"))
-    await trio.run_process([find_natsfleet(), "migrate", "--from", source, "--to", target])
+    await trio.run_process([find_natsfleet(), "migrate", "--from", source, "--to", target], cwd=fleet.folder)
     async with jetstream_client(fleet["n2"]) as js:
         await check_passed_over(js)
 
