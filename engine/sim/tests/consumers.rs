@@ -72,6 +72,18 @@ fn simulation_with_consumers_is_deterministic() {
     }
 }
 
+/// The seeds cover: a filtered count that lacks repaired messages; a message that is intact only in the log of a
+/// follower which needs a snapshot; a loss that is applied while its index cannot be read.
+#[test]
+fn repair_leaves_no_message_behind() {
+    for seed in [1_756_367_642_572_548, 1_756_367_642_572_308, 1_756_367_642_572_456] {
+        run_with(
+            seed,
+            ConsumerSimConfig { nodes: 3, steps: 3000, has_damage: true, is_ordered: true, is_traced: false },
+        );
+    }
+}
+
 /// With these seeds, a message loses its index entry and its record, and so its subject, until it is repaired.
 #[test]
 fn message_with_an_unknown_subject_is_not_overtaken() {

@@ -203,7 +203,7 @@ impl Consumer {
         }
     }
 
-    /// Drops the cached `num_pending`, which is too high if an index was unavailable.
+    /// Drops the cached `num_pending`, which is wrong if an index was unavailable or a subject unknown.
     pub(crate) fn recount_pending(&mut self) {
         self.filter.forget_progress();
         self.leader.num_pending = None;

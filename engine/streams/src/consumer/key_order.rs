@@ -41,8 +41,6 @@ impl Consumer {
 
     /// Returns the oldest undelivered message whose key is free.
     pub(super) fn next_by_key<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> Result<u64, NoMessage> {
-        // A filter would pass over a message whose subject is unknown, and the search would never return to it.
-        ctx.store.check_index().map_err(|_| NoMessage::Unreadable)?;
         let num_pending = self.num_pending(ctx.store);
         let Self { config, position, filter, leader, .. } = self;
         let search = match &mut leader.key_search {

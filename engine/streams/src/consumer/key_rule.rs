@@ -39,9 +39,9 @@ impl KeyRule {
     pub(super) fn read(&self, seq: u64, store: &mut Store<impl BlockStorage>, key: &mut Vec<u8>) -> Option<usize> {
         key.clear();
         match self {
-            Self::Subject => key.extend_from_slice(store.known_subject_of(seq)?),
+            Self::Subject => key.extend_from_slice(store.subject_name_of(seq)?),
             Self::Tokens(positions) => {
-                let tokens = store.known_subject_of(seq)?.split(|&byte| byte == b'.');
+                let tokens = store.subject_name_of(seq)?.split(|&byte| byte == b'.');
                 for &position in positions {
                     key.extend_from_slice(tokens.clone().nth(usize::from(position) - 1).unwrap_or_default());
                     key.push(b'.');

@@ -17,7 +17,7 @@ use crate::api::{Effects, StreamSetup};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, Store, UNKNOWN_SUBJECT};
 
 /// Entries in the timer heap beyond two per consumer. Deleted consumers leave theirs behind.
 const STALE_TIMERS_MAX: usize = 1024;
@@ -217,7 +217,13 @@ impl Consumers {
                 ready.push(consumer.number);
             }
         };
-        self.for_each_matching(subject, &mut visit);
+        match subject == UNKNOWN_SUBJECT {
+            true => self.list.iter_mut().for_each(|consumer| {
+                visit(consumer);
+                consumer.recount_pending();
+            }),
+            false => self.for_each_matching(subject, &mut visit),
+        }
         self.refiltered.retain(|number| {
             let Some(consumer) = self.list.get_mut(*number) else { return false };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {

@@ -48,12 +48,24 @@ pub struct Slot {
     pub data: Option<Arc<Vec<u8>>>,
 }
 
+/// An entry's place in the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryId {
+    pub index: u64,
+    pub term: u64,
+}
+
+/// The log remembers where this many of its compacted terms ended.
+const TERM_ENDS_MAX: usize = 8;
+
 /// Contiguous entries after the compacted index, up to which the stream has a checkpoint. Terms never decrease
 /// from one index to the next.
 #[derive(Debug, Default)]
 pub struct RaftLog {
     compacted: u64,
     compacted_term: u64,
+    /// The last entry of each of the newest terms before `compacted_term`, the oldest first.
+    term_ends: Vec<EntryId>,
     slots: VecDeque<Slot>,
     /// No entry before this index has a cached payload. `compacted < first_cached <= last_index() + 1`.
     first_cached: u64,
@@ -67,6 +79,21 @@ impl RaftLog {
     /// Creates an empty log that starts after `compacted`.
     pub fn new(compacted: u64, compacted_term: u64) -> Self {
         Self { compacted, compacted_term, first_cached: compacted + 1, ..Self::default() }
+    }
+
+    pub fn with_term_ends(self, term_ends: Vec<EntryId>) -> Self {
+        Self { term_ends, ..self }
+    }
+
+    pub fn term_ends(&self) -> &[EntryId] {
+        &self.term_ends
+    }
+
+    /// Returns the last compacted entry that can also be in a log which ends with `other`, if its term is still known.
+    pub fn find_compacted_match(&self, other: EntryId) -> Option<EntryId> {
+        let last = EntryId { index: self.compacted, term: self.compacted_term };
+        let end = self.term_ends.iter().chain([&last]).rfind(|end| end.term <= other.term)?;
+        Some(if end.term == other.term && other.index < end.index { other } else { *end })
     }
 
     /// Returns the last compacted index.
@@ -157,6 +184,10 @@ impl RaftLog {
         debug_assert!(index <= self.last_index(), "compaction to {index} passes {}", self.last_index());
         while self.compacted < index {
             let Some(slot) = self.slots.pop_front() else { return };
+            if slot.term > self.compacted_term && self.compacted_term > 0 {
+                self.term_ends.drain(..self.term_ends.len().saturating_sub(TERM_ENDS_MAX - 1));
+                self.term_ends.push(EntryId { index: self.compacted, term: self.compacted_term });
+            }
             (self.compacted, self.compacted_term) = (self.compacted + 1, slot.term);
             self.drop_slot(slot);
         }
@@ -166,6 +197,7 @@ impl RaftLog {
     /// Drops all entries and continues after `index`.
     pub fn reset(&mut self, index: u64, term: u64) {
         self.truncate(self.compacted + 1);
+        self.term_ends.clear();
         (self.compacted, self.compacted_term, self.first_cached) = (index, term, index + 1);
     }
 
@@ -254,6 +286,16 @@ mod tests {
         );
         entries.truncate(9);
         assert_eq!((entries.last_index(), entries.last_term()), (8, 3));
+    }
+
+    #[test]
+    fn ends_of_the_newest_compacted_terms_are_known() {
+        let mut entries = RaftLog::new(0, 0);
+        (1..=10).flat_map(|number| [2 * number; 3]).for_each(|term| _ = entries.push(entry(term)));
+        entries.compact(29);
+        let find = |index, term| entries.find_compacted_match(EntryId { index, term }).map(|id| (id.index, id.term));
+        assert_eq!([find(28, 20), find(26, 18), find(28, 18)], [Some((28, 20)), Some((26, 18)), Some((27, 18))]);
+        assert_eq!([find(28, 19), find(6, 4), find(3, 2)], [Some((27, 18)), Some((6, 4)), None]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::log::{EntryType, RaftLog, Slot};
+use super::log::{EntryId, EntryType, RaftLog, Slot};
 use super::membership::ConfState;
 use super::replica::Replica;
 use super::types::{GroupId, Notice, PeerId};
@@ -52,6 +52,8 @@ pub fn encode_hard_state(replica: &Replica, serial: u32, to: &mut Vec<u8>) {
     writer.u64(replica.stable);
     writer.u64(replica.log.term(replica.log.compacted()).unwrap_or(0));
     replica.members_at(replica.log.compacted()).encode(&mut writer);
+    // Optional: earlier releases neither write nor read this part.
+    replica.log.term_ends().iter().flat_map(|end| [end.index, end.term]).for_each(|number| writer.u64(number));
     let (index, term) = (replica.log.compacted(), replica.term);
     encode_record(&Record { group: replica.group, serial, kind: HARD_STATE, index, term, body: &body }, to);
 }
@@ -64,6 +66,7 @@ struct HardState {
     compacted: u64,
     compacted_term: u64,
     members: ConfState,
+    term_ends: Vec<EntryId>,
 }
 
 impl HardState {
@@ -77,6 +80,7 @@ impl HardState {
             compacted: record.index,
             compacted_term,
             members: ConfState::decode(&mut from)?,
+            term_ends: std::iter::from_fn(|| Some(EntryId { index: from.u64()?, term: from.u64()? })).collect(),
         })
     }
 }
@@ -231,7 +235,7 @@ impl GroupReplay {
     fn finish(mut self, group: GroupId, node: u32, corruptions: u32, notices: &mut Vec<Notice>) -> RecoveredReplica {
         let may_lack_tail = self.corruptions < corruptions;
         let mut corrupt = self.gap || may_lack_tail || self.may_have_stale_entry();
-        let HardState { storage_epoch, vote, stable, compacted, compacted_term, members } = self.state;
+        let HardState { storage_epoch, vote, stable, compacted, compacted_term, members, term_ends } = self.state;
         let latest = self.members.last_key_value().map_or(&members, |(_, latest)| latest);
         let sole_voter = latest.voters.first().filter(|peer| latest.voters.len() == 1 && peer.node == node);
         let sole_voter = sole_voter.filter(|_| latest.voters_outgoing.is_empty()).copied();
@@ -243,7 +247,7 @@ impl GroupReplay {
         let alone = sole_voter.is_some();
         let first = self.slots.first_key_value().map_or(0, |(index, _)| index.saturating_sub(1));
         let compacted = if is_stateless { first } else { compacted };
-        let mut entries = RaftLog::new(compacted, compacted_term);
+        let mut entries = RaftLog::new(compacted, compacted_term).with_term_ends(term_ends);
         let last = self.slots.last_key_value().map_or(compacted, |(index, _)| *index).max(stable);
         let mut lost: Option<(u64, u64)> = None;
         for index in compacted + 1..=last {

@@ -6,7 +6,7 @@
 use natsfleet_core::collections::hash::Rng;
 
 use super::health::CatchUpTarget;
-use super::log::{Entry, EntryType, RaftLog};
+use super::log::{Entry, EntryId, EntryType, RaftLog};
 use super::membership::ConfState;
 use super::message::{Append, Envelope, Message};
 use super::progress::{LeaderState, ProgressState};
@@ -289,6 +289,7 @@ impl Replica {
             Message::AppendAccepted { matched, round } => self.handle_append_response(from, Some(matched), round, ctx),
             Message::AppendRejected { prev, hint, hint_term, round } => {
                 self.handle_append_response(from, None, round, ctx);
+                self.announce_compacted_commit(from, EntryId { index: hint, term: hint_term }, ctx);
                 let match_hint = self.log.find_conflict_by_term(hint, hint_term);
                 let progress = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(from));
                 // Ignore stale rejections of earlier messages.

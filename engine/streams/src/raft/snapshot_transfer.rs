@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::log::EntryId;
 use super::membership::ConfState;
-use super::message::{InstallSnapshot, Message};
+use super::message::{Append, InstallSnapshot, Message};
 use super::progress::{OutgoingSnapshot, Progress, ProgressState};
 use super::replica::{Context, IncomingSnapshot, Replica};
 use super::types::{GroupId, PeerId, SnapshotChunk, SnapshotEvent};
@@ -32,6 +33,21 @@ pub fn start_snapshot(group: GroupId, progress: &mut Progress, events: &mut Vec<
 }
 
 impl Replica {
+    /// Tells a follower that needs a snapshot which entries of its own log are committed. They may have the only intact
+    /// copy of a message, which it can supply once it has applied them (ADR-0046).
+    pub(super) fn announce_compacted_commit(&mut self, to: PeerId, its_last: EntryId, ctx: &mut Context<'_>) {
+        let shared = self.log.find_compacted_match(its_last).filter(|shared| shared.index < self.log.compacted());
+        let (Some(EntryId { index: prev, term: prev_term }), commit) = (shared, self.commit) else { return };
+        let progress = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(to));
+        // An append would make the follower abandon a snapshot that has begun.
+        let Some(matched) = progress.filter(|progress| progress.snapshot_index().is_none()).map(|one| one.matched)
+        else {
+            return;
+        };
+        let append = Append { prev, prev_term, commit, matched, min_matched: 0, round: 0, entries: Vec::new() };
+        self.send(to, Message::Append(append), ctx);
+    }
+
     /// Queues a chunk supplied by the stream.
     pub fn send_snapshot_chunk(&mut self, to: PeerId, chunk: SnapshotChunk) {
         let SnapshotChunk { number, index, last, data } = chunk;

@@ -24,6 +24,7 @@ pub(super) struct Answers {
     /// The messages that it has damaged or has removed.
     pub(super) failed: SeqSet,
     pub(super) removed: SeqSet,
+    unreached: SeqSet,
 }
 
 #[derive(Debug, Default)]
@@ -34,8 +35,13 @@ struct PeerState {
     /// Since when it has been reachable, while it has not answered.
     silent_since_ns: Option<u64>,
     timeouts: u32,
-    /// The messages that it has said it does not hold, in any round.
+    /// The messages that it has damaged or has removed, in any round.
     not_held: SeqSet,
+    /// The messages that it had not reached in the previous round.
+    unreached_before: SeqSet,
+    /// Those that it had not reached in two successive rounds of this term. It has had time to learn from the leader
+    /// which of its entries are committed, so its log does not hold them either.
+    not_logged: SeqSet,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +61,7 @@ pub(super) enum Progress {
 #[derive(Debug)]
 pub(super) struct Inquiry {
     peers: BTreeMap<u32, PeerState>,
+    term: u64,
     /// Request IDs: the first, the first of this round, and the next.
     first_id: u64,
     round_id: u64,
@@ -66,20 +73,25 @@ pub(super) struct Inquiry {
 impl Inquiry {
     pub(super) fn new(first_id: u64) -> Self {
         let peers = BTreeMap::new();
-        Self { peers, first_id, round_id: first_id, next_id: first_id, outstanding: None, next_round_ns: None }
+        Self { peers, term: 0, first_id, round_id: first_id, next_id: first_id, outstanding: None, next_round_ns: None }
     }
 
     /// Starts the next round if it is due, and returns whether it did.
     pub(super) fn renew(&mut self, now_ns: u64) -> bool {
         let is_due = self.outstanding.is_none() && self.next_round_ns.take_if(|due_ns| now_ns >= *due_ns).is_some();
         if is_due {
-            self.peers.values_mut().for_each(|peer| peer.round = Answers::default());
+            self.peers.values_mut().for_each(|peer| peer.unreached_before = std::mem::take(&mut peer.round).unreached);
             self.round_id = self.next_id;
         }
         is_due
     }
 
     pub(super) fn advance(&mut self, wanted: &SeqSet, view: &GroupView, now_ns: u64) -> Progress {
+        if std::mem::replace(&mut self.term, view.term) != view.term {
+            for peer in self.peers.values_mut() {
+                (peer.round.unreached, peer.unreached_before, peer.not_logged) = Default::default();
+            }
+        }
         for peer in &view.peers {
             let state = self.peers.entry(peer.node).or_default();
             let is_silent = peer.is_reachable && !state.has_answered && state.timeouts > 0;
@@ -126,7 +138,8 @@ impl Inquiry {
                 round.failed.add_all(seqs);
                 state.not_held.add_all(seqs);
             }
-            state.not_held.add_all(&response.unreached);
+            round.unreached.add_all(&response.unreached);
+            state.not_logged.add_all(&response.unreached.intersection(&state.unreached_before));
         }
         true
     }
@@ -140,7 +153,8 @@ impl Inquiry {
     }
 
     pub(super) fn holds_none_of(&self, node: u32, seqs: &SeqSet) -> bool {
-        self.peers.get(&node).is_some_and(|state| seqs.clone().without(&state.not_held).is_empty())
+        let Some(state) = self.peers.get(&node) else { return false };
+        seqs.clone().without(&state.not_held).without(&state.not_logged).is_empty()
     }
 
     pub(super) fn lacks_support(&self, peer: &Peer, now_ns: u64) -> bool {

@@ -222,7 +222,11 @@ impl Repair {
         }
         self.read_error_since_ns = stream.store().read_error().map(|_| self.read_error_since_ns.unwrap_or(now_ns));
         if !stream.must_reopen() {
+            let lacked_subjects = stream.store().check_index().is_err();
             self.work_on_files(stream.store_mut(), now_ns, &mut actions);
+            if lacked_subjects {
+                stream.recount_pending();
+            }
         } else if !stream.store().lacks_index() && now_ns >= self.write_due_ns {
             self.write_due_ns = now_ns + WRITE_RETRY_NS;
             actions.push(Action::Reopen);

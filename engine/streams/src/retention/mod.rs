@@ -173,8 +173,13 @@ impl<B: BlockStorage> Contents<B> {
     /// Tries again to load the indexes that were unavailable.
     pub(crate) fn retry_indexes(&mut self) {
         if self.store.retry_indexes() {
-            self.consumers.iter_mut().for_each(Consumer::recount_pending);
+            self.recount_pending();
         }
+    }
+
+    /// Makes the consumers count again, because their filters could not tell some messages' subjects.
+    pub(crate) fn recount_pending(&mut self) {
+        self.consumers.iter_mut().for_each(Consumer::recount_pending);
     }
 
     pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {

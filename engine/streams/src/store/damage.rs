@@ -11,7 +11,7 @@ use super::record::{self, BLOCK_HEADER_BYTES};
 use super::{index_file, SeqSet, Store, Unreadable};
 
 /// Stands for the subject of a message whose record and index entry are both damaged. No real subject has a space.
-pub(super) const UNKNOWN_SUBJECT: &[u8] = b" ";
+pub(crate) const UNKNOWN_SUBJECT: &[u8] = b" ";
 const PAGE_BYTES: usize = 4 << 10;
 /// With more read errors than this in one block, the fault is the disk's or the system's and not the block's.
 const FAULTS_MAX: usize = 64;

@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
+pub(crate) use damage::UNKNOWN_SUBJECT;
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
@@ -426,11 +427,6 @@ impl<B: BlockStorage> Store<B> {
     /// Returns the subject of a message without reading it.
     pub fn subject_name_of(&self, seq: u64) -> Option<&[u8]> {
         self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
-    }
-
-    /// Like `subject_name_of`, but `None` while the message's index entry and record are both damaged.
-    pub(crate) fn known_subject_of(&self, seq: u64) -> Option<&[u8]> {
-        self.subject_name_of(seq).filter(|&name| name != damage::UNKNOWN_SUBJECT)
     }
 
     /// Returns the size that the API reports for a message, without reading it.

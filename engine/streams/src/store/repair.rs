@@ -67,7 +67,10 @@ impl<B: BlockStorage> Store<B> {
         let (mut found, mut blocks) = (SeqSet::default(), BTreeMap::new());
         for range in seqs.ranges() {
             let live = std::iter::successors(self.next_from(*range.start()), |&seq| self.next_from(seq + 1));
-            live.take_while(|seq| seq <= range.end()).for_each(|seq| found.insert(seq));
+            // Without its index a message cannot be removed. The miss has the entry applied again.
+            let has_index =
+                |&seq: &u64| self.locate(seq).is_some_and(|(at, _)| self.index(&self.segments[at]).is_some());
+            live.take_while(|seq| seq <= range.end()).filter(has_index).for_each(|seq| found.insert(seq));
         }
         for seq in found.iter() {
             let Some((at, slot)) = self.locate(seq) else { continue };

@@ -126,9 +126,10 @@ impl<B: BlockStorage> Stream<B> {
         self.sourcing.reject(message, error, now_ns, &mut self.env.context(out));
     }
 
+    /// A filter would pass over a message whose subject is unknown, so nothing is delivered until that is repaired.
     #[inline]
     fn may_deliver(&self) -> bool {
-        self.leader.may_deliver() && !self.must_reopen()
+        self.leader.may_deliver() && !self.must_reopen() && self.contents.store().check_index().is_ok()
     }
 
     /// Delivers available messages. Call once per iteration, after input is handled and entries are applied, unless the

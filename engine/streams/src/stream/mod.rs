@@ -160,6 +160,10 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.retry_indexes();
     }
 
+    pub(crate) fn recount_pending(&mut self) {
+        self.contents.recount_pending();
+    }
+
     /// Verifies a range of the messages from `from` on, and returns where the next one starts if there is any. What
     /// it finds shows in [`Stream::needs_repair`].
     pub fn verify(&mut self, from: u64) -> Option<u64> {

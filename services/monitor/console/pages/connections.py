@@ -76,15 +76,23 @@ def _flatten(pages: Mapping[ServerRef, Connz]) -> list[_Client]:
     return [_Client(server, each) for server in ordered for each in pages[server].connections or ()]
 
 
+async def _ask_each(context: Context, options: Mapping[str, object]) -> dict[ServerRef, Connz]:
+    """Query the servers. Those without rate limits refuse that order, and any order is right for their rows."""
+    pages = await context.ask("CONNZ", options, Connz)
+    if options["sort"] == "rate_wait" and context.silent:
+        others = [context.seen.servers[name].ref for name in context.silent]
+        context.silent.clear()
+        pages |= await context.ask("CONNZ", {**options, "sort": "cid"}, Connz, others)
+    return pages
+
+
 async def _list(context: Context, title: str, *, only_mqtt: bool) -> Table:
     parameters = context.parameters
     sort, offset = parameters.sort if parameters.sort in _ORDERS else "cid", parameters.offset
     options = {"auth": True, "only_clients": True, "only_mqtt": only_mqtt, "acc": parameters.account}
     options |= {"search": parameters.search, "sort": sort}
     is_short = sort != "cid" or offset + PAGE_ROWS <= SORTED_MAX
-    pages = await context.ask(
-        "CONNZ", options | {"limit": min(offset + PAGE_ROWS, SORTED_MAX) if is_short else 1}, Connz
-    )
+    pages = await _ask_each(context, options | {"limit": min(offset + PAGE_ROWS, SORTED_MAX) if is_short else 1})
     clients = _flatten(pages)
     if sort != "cid":
         clients.sort(key=lambda client: -getattr(client.connection, _ORDERS[sort]))
