@@ -69,6 +69,10 @@ impl Replica {
         if self.recovery.diverged {
             return self.reset_election_timeout(ctx);
         }
+        if ctx.has_just_resumed && matches!(self.state, RaftState::Follower(Some(_))) {
+            self.due_ns = ctx.now_ns + ctx.settings.heartbeat_ns;
+            return;
+        }
         if self.is_campaigning_early(ctx.now_ns) {
             self.campaign(true, false, ctx);
             let retry_ns = ctx.now_ns + ctx.settings.election_timeout_ns / EARLY_RETRY_DIVISOR;
@@ -143,6 +147,7 @@ impl Replica {
         match &self.state {
             RaftState::Leader(_) => true,
             RaftState::Follower(Some(leader)) if leader.node != candidate.node => match self.quiesced {
+                _ if ctx.has_just_resumed => true,
                 true => ctx.nodes.is_alive(leader.node, ctx.now_ns),
                 false => ctx.now_ns < self.last_contact_ns + ctx.settings.election_timeout_ns,
             },

@@ -201,7 +201,7 @@ impl Replica {
         }
         let timeout_ns = ctx.settings.election_timeout_ns;
         let Some(leader_state) = self.leader_state() else { return };
-        if now_ns >= leader_state.check_quorum_ns {
+        if now_ns >= leader_state.check_quorum_ns && !ctx.has_just_resumed {
             let is_active = |peer| {
                 leader_state.map_progress_or(peer, true, |progress| now_ns < progress.last_contact_ns + timeout_ns)
             };

@@ -36,6 +36,7 @@ mod log;
 mod membership;
 mod message;
 mod multi;
+mod pause;
 mod payload_files;
 mod persistence;
 mod progress;

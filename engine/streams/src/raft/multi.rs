@@ -42,6 +42,7 @@ pub struct MultiRaft<F> {
     /// A group was added, removed or reconfigured, so the set of peer nodes may have changed.
     pub(super) membership_changed: bool,
     ticked_ns: u64,
+    pauses: super::pause::Pauses,
     pub(super) pending_writes: super::ready::PendingWrites,
     pub(super) background: Background,
     pub(super) eviction: Eviction,
@@ -84,6 +85,7 @@ impl<F: WalFiles> MultiRaft<F> {
             due_ns: now_ns,
             membership_changed: false,
             ticked_ns: now_ns,
+            pauses: super::pause::Pauses::default(),
             pending_writes: super::ready::PendingWrites::default(),
             background: Background::default(),
             eviction: Eviction::default(),
@@ -141,6 +143,7 @@ impl<F: WalFiles> MultiRaft<F> {
             nodes: &self.nodes,
             rng: &mut self.rng,
             wal_failed: self.wal.fault().is_some(),
+            has_just_resumed: self.pauses.observe(now_ns, &self.settings),
             outbox: &mut self.outbox,
             snapshots: &mut self.snapshots,
             changes: &mut self.changes,
@@ -432,12 +435,14 @@ impl<F: WalFiles> MultiRaft<F> {
         if now_ns < self.due_ns {
             return;
         }
-        for node in self.nodes.timed_out_since(self.ticked_ns, now_ns) {
-            for group in self.groups_with_node(node) {
-                self.with_replica(group, now_ns, |replica, ctx| replica.handle_node_timeout(node, ctx));
+        if !self.pauses.observe(now_ns, &self.settings) {
+            for node in self.nodes.timed_out_since(self.ticked_ns, now_ns) {
+                for group in self.groups_with_node(node) {
+                    self.with_replica(group, now_ns, |replica, ctx| replica.handle_node_timeout(node, ctx));
+                }
             }
+            self.ticked_ns = now_ns;
         }
-        self.ticked_ns = now_ns;
         if self.membership_changed {
             self.refresh_peers();
         }

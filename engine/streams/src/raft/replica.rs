@@ -24,6 +24,8 @@ pub struct Context<'a> {
     pub rng: &'a mut Rng,
     /// The WAL is not writable, so new entries are ignored.
     pub wal_failed: bool,
+    /// This node has paused, so it does not hold their silence against its peers yet.
+    pub has_just_resumed: bool,
     pub outbox: &'a mut Vec<Envelope>,
     pub snapshots: &'a mut Vec<SnapshotEvent>,
     /// Completed membership changes.

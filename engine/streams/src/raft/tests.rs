@@ -13,6 +13,9 @@ pub(super) struct Cluster {
     pub(super) now_ns: u64,
     /// The links that lose all packets, as sender and receiver.
     pub(super) cut: Vec<(u32, u32)>,
+    /// The indexes of the nodes that do not run. Packets for them wait.
+    paused: Vec<usize>,
+    waiting: Vec<(u32, Vec<u8>)>,
     packets: usize,
 }
 
@@ -22,7 +25,7 @@ impl Cluster {
             |node| MultiRaft::open(MemoryFiles::default(), RaftConfig::new(node, u64::from(node)), MS).unwrap().0;
         let nodes: Vec<_> = (1..=count).map(open).collect();
         let outputs = nodes.iter().map(|_| Ready::default()).collect();
-        Self { nodes, outputs, now_ns: MS, cut: Vec::new(), packets: 0 }
+        Self { nodes, outputs, now_ns: MS, cut: Vec::new(), paused: Vec::new(), waiting: Vec::new(), packets: 0 }
     }
 
     pub(super) fn create(&mut self, group: GroupId) {
@@ -56,7 +59,8 @@ impl Cluster {
         while self.now_ns < until_ns {
             self.now_ns += MS;
             let mut packets = Vec::new();
-            for (node, ready) in self.nodes.iter_mut().zip(&mut self.outputs) {
+            let nodes = self.nodes.iter_mut().zip(&mut self.outputs).enumerate();
+            for (_, (node, ready)) in nodes.filter(|(at, _)| !self.paused.contains(at)) {
                 node.tick(self.now_ns);
                 if node.is_writing() || node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
                     node.ready(self.now_ns, ready);
@@ -68,7 +72,8 @@ impl Cluster {
                 }
             }
             self.packets += packets.len();
-            for (to, packet) in packets {
+            self.waiting.extend(packets);
+            for (to, packet) in self.waiting.extract_if(.., |(to, _)| !self.paused.contains(&(*to as usize - 1))) {
                 self.nodes[to as usize - 1].step(&packet, self.now_ns);
             }
         }
@@ -130,6 +135,43 @@ fn stalled_disks_delay_commits_but_cause_no_election() {
         assert_eq!(ready.committed.iter().map(|entry| entry.data[0]).collect::<Vec<_>>(), [0, 1]);
         assert_eq!(ready.roles, []);
     }
+}
+
+#[test]
+fn nodes_that_pause_together_keep_their_leader() {
+    for is_idle in [false, true] {
+        let mut cluster = Cluster::new(3);
+        cluster.create(7);
+        cluster.run(3000);
+        cluster.commit(7, b"before");
+        cluster.run(if is_idle { 5000 } else { 0 });
+        let leader = cluster.leader(7);
+        let (term, follower) = (cluster.nodes[leader].term(7), (leader + 1) % 3);
+        // The third node runs, and asks for votes. The follower resumes first.
+        cluster.paused = vec![leader, follower];
+        cluster.run(2500);
+        cluster.paused = vec![leader];
+        cluster.run(200);
+        cluster.paused.clear();
+        cluster.run(3000);
+        assert_eq!((cluster.leader(7), cluster.nodes[leader].term(7)), (leader, term));
+    }
+}
+
+#[test]
+fn follower_that_keeps_pausing_helps_to_replace_a_dead_leader() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    let (term, follower) = (cluster.nodes[leader].term(7), (leader + 1) % 3);
+    for _ in 0..6 {
+        cluster.paused = vec![leader, follower];
+        cluster.run(600);
+        cluster.paused = vec![leader];
+        cluster.run(300);
+    }
+    assert!(cluster.nodes[follower].term(7) > term);
 }
 
 #[test]
