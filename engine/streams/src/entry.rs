@@ -83,6 +83,11 @@ impl EntryBuilder {
         self
     }
 
+    /// Makes room for an entry of this total size.
+    pub fn reserve(&mut self, total: usize) {
+        self.bytes.reserve(total.saturating_sub(self.bytes.len()));
+    }
+
     /// Appends complete intake records published to this stream.
     pub fn push_publishes(&mut self, run: &[u8]) {
         push_record(&mut self.bytes, RecordKind::Publishes, |bytes| bytes.extend_from_slice(run));

@@ -37,6 +37,8 @@ pub(crate) struct Replica {
     due: Option<i64>,
     /// The size of the last delivery pass that sent anything.
     delivered_bytes: usize,
+    /// The size of the previous entry.
+    sealed_bytes: usize,
 }
 
 impl Replica {
@@ -56,6 +58,7 @@ impl Replica {
             has_used_reserve: false,
             due: None,
             delivered_bytes: 0,
+            sealed_bytes: 0,
         }
     }
 
@@ -127,13 +130,18 @@ impl Replica {
 
     /// Returns the entry under construction, calling `start` if there is none.
     pub(super) fn open_entry(&mut self, start: impl FnOnce() -> EntryBuilder) -> &mut EntryBuilder {
+        // An entry that goes on is likely to grow as the previous one did, and would be copied at each doubling.
+        self.entry.iter_mut().for_each(|entry| entry.reserve(self.sealed_bytes));
         self.entry.get_or_insert_with(start)
     }
 
     /// Completes the entry under construction, unless it is empty.
     pub(super) fn seal_entry(&mut self, finalized: Format) -> Option<Sealed> {
         let format = finalized.max(self.stream.format());
-        let data = self.entry.take().filter(|entry| !entry.is_empty())?.with_format(format).into_bytes();
+        let mut data = self.entry.take().filter(|entry| !entry.is_empty())?.with_format(format).into_bytes();
+        if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
+            data.shrink_to_fit();
+        }
         if let Some(index) = &mut self.memory_index {
             *index += 1;
             return Some(Sealed::InMemory { index: *index, data });

@@ -23,7 +23,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::wal::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
+use natsfleet_streams::wal::{FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
 
 use self::damage::Watch;
 use self::offload::OffloadPolicy;
@@ -317,7 +317,7 @@ impl WalDir {
     }
 
     /// Writes and zero-fills ahead, so that the next fsyncs need no metadata update.
-    fn write_segment(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+    fn write_segment(&mut self, segment: u64, offset: u64, parts: &[Part<'_>]) -> io::Result<()> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
         if self.segment(segment)?.is_unused {
             self.activate(segment)?;
@@ -417,10 +417,10 @@ impl WalFiles for WalDir {
     }
 
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
-        self.write_parts(segment, offset, &[bytes])
+        self.write_parts(segment, offset, &[Part::Borrowed(bytes)])
     }
 
-    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> Result<(), FileError> {
+    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[Part<'_>]) -> Result<(), FileError> {
         self.write_segment(segment, offset, parts).map_err(|error| to_file_error(&error))
     }
 

@@ -1,6 +1,9 @@
 //! The WAL's storage interface. The I/O driver implements it with real files, the simulator with fault injection.
 
+use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
 use std::task::Poll;
 
 use super::payloads::PayloadFile;
@@ -50,6 +53,32 @@ pub enum SegmentChange {
     Lost,
 }
 
+/// Consecutive bytes of a write.
+#[derive(Debug, Clone, Copy)]
+pub enum Part<'a> {
+    /// Valid only during the call.
+    Borrowed(&'a [u8]),
+    /// A deferred write can keep these instead of copying them.
+    Shared(&'a Arc<Vec<u8>>),
+}
+
+impl Borrow<[u8]> for Part<'_> {
+    fn borrow(&self) -> &[u8] {
+        self
+    }
+}
+
+impl Deref for Part<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Borrowed(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
 /// Storage for WAL segments: preallocated files whose numbers increase and are never reused.
 ///
 /// Unwritten parts of a segment may hold zeros or data from a removed segment. The WAL recognizes stale records, so
@@ -80,7 +109,7 @@ pub trait WalFiles {
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError>;
 
     /// Like `write`, for the concatenation of `parts`.
-    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> Result<(), FileError> {
+    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[Part<'_>]) -> Result<(), FileError> {
         self.write(segment, offset, &parts.concat())
     }
 

@@ -16,7 +16,7 @@ mod segment;
 mod tests;
 mod writer;
 
-pub use files::{FileError, SegmentChange, WalExtent, WalFiles};
+pub use files::{FileError, Part, SegmentChange, WalExtent, WalFiles};
 pub use payloads::{PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
 pub use record::{encode_record, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::files::Part;
 use super::record::{encode_header, encode_record, encoded_size, read_u32, ChecksumSeed, Record, HEADER_BYTES};
 
 /// A smaller body is cheaper to copy than to track.
@@ -66,13 +67,13 @@ impl PendingRecords {
     }
 
     /// Returns the encoded records in consecutive parts.
-    pub(super) fn parts(&self) -> Vec<&[u8]> {
+    pub(super) fn parts(&self) -> Vec<Part<'_>> {
         let (mut parts, mut from) = (Vec::with_capacity(2 * self.shared.len() + 1), 0);
         for SharedBody { at, body } in &self.shared {
-            parts.extend([&self.buffer[from..*at], body]);
+            parts.extend([Part::Borrowed(&self.buffer[from..*at]), Part::Shared(body)]);
             from = *at;
         }
-        parts.push(&self.buffer[from..]);
+        parts.push(Part::Borrowed(&self.buffer[from..]));
         parts
     }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use natsfleet_streams::wal::PayloadFile;
+use natsfleet_streams::wal::{Part, PayloadFile};
 
 use super::payloads;
 
@@ -28,12 +28,11 @@ pub(super) struct AlignedBytes {
 
 impl AlignedBytes {
     /// Concatenates the parts and pads them with zeros to `length`.
-    fn new(first: &[u8], rest: &[&[u8]], length: usize) -> Self {
+    fn new<'a>(parts: impl IntoIterator<Item = &'a [u8]>, length: usize) -> Self {
         let mut buffer: Vec<u8> = Vec::with_capacity(length + BLOCK_BYTES);
         let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
         buffer.resize(start, 0);
-        buffer.extend_from_slice(first);
-        rest.iter().for_each(|part| buffer.extend_from_slice(part));
+        parts.into_iter().for_each(|part| buffer.extend_from_slice(part));
         buffer.resize(start + length, 0);
         Self { buffer, start }
     }
@@ -46,8 +45,22 @@ impl AlignedBytes {
 /// A file operation that owns its data, so that any thread can perform it.
 #[derive(Debug)]
 pub(super) enum Operation {
-    Write { file: Arc<File>, position: u64, bytes: AlignedBytes },
-    WritePayloads { directory: PathBuf, files: Vec<PayloadFile> },
+    Write {
+        file: Arc<File>,
+        position: u64,
+        bytes: AlignedBytes,
+    },
+    /// The thread that performs it concatenates the parts, which spares the stream worker that copy.
+    WriteParts {
+        file: Arc<File>,
+        position: u64,
+        parts: Vec<Arc<Vec<u8>>>,
+        length: usize,
+    },
+    WritePayloads {
+        directory: PathBuf,
+        files: Vec<PayloadFile>,
+    },
     SyncData(Arc<File>),
     SyncAll(Arc<File>),
 }
@@ -57,6 +70,10 @@ impl Operation {
     fn perform(self, since: Instant) -> io::Result<Option<Duration>> {
         match self {
             Self::Write { file, position, bytes } => write(&file, position, bytes.as_slice()).map(|()| None),
+            Self::WriteParts { file, position, parts, length } => {
+                let bytes = AlignedBytes::new(parts.iter().map(|part| part.as_slice()), length);
+                write(&file, position, bytes.as_slice()).map(|()| None)
+            }
             Self::WritePayloads { directory, files } => payloads::write_files(&directory, &files).map(|()| None),
             Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
             Self::SyncAll(file) => file.sync_all().map(|()| None),
@@ -97,6 +114,13 @@ fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
+fn keep(part: &Part<'_>) -> Arc<Vec<u8>> {
+    match part {
+        Part::Borrowed(bytes) => Arc::new(bytes.to_vec()),
+        Part::Shared(bytes) => Arc::clone(bytes),
+    }
+}
+
 /// Turns appends to a segment into writes of whole blocks.
 #[derive(Debug)]
 pub(super) struct SegmentOutput {
@@ -119,7 +143,7 @@ impl SegmentOutput {
     }
 
     /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
-    pub(super) fn write(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<Operation> {
+    pub(super) fn write(&mut self, offset: u64, parts: &[Part<'_>]) -> io::Result<Operation> {
         let before = match offset % BLOCK_BYTES as u64 {
             0 => &[][..],
             _ if offset == self.end => &self.tail,
@@ -127,20 +151,32 @@ impl SegmentOutput {
         };
         let position = offset - before.len() as u64;
         let used = before.len() + parts.iter().map(|part| part.len()).sum::<usize>();
-        let aligned = AlignedBytes::new(before, parts, used.next_multiple_of(BLOCK_BYTES));
+        let (file, length) = (self.file(), used.next_multiple_of(BLOCK_BYTES));
+        let all = || std::iter::once(before).chain(parts.iter().map(|part| &**part));
+        let shared = parts.iter().filter(|part| matches!(part, Part::Shared(_))).map(|part| part.len()).sum::<usize>();
+        let operation = match shared > used / 2 {
+            true => {
+                let parts = [Part::Borrowed(before)].iter().chain(parts).map(keep).collect();
+                Operation::WriteParts { file, position, parts, length }
+            }
+            false => Operation::Write { file, position, bytes: AlignedBytes::new(all(), length) },
+        };
         if position + used as u64 >= self.end {
-            self.end = position + used as u64;
-            self.tail.clear();
-            self.tail.extend_from_slice(&aligned.as_slice()[used - used % BLOCK_BYTES..used]);
+            let (mut tail, mut skipped) = (Vec::with_capacity(used % BLOCK_BYTES), used - used % BLOCK_BYTES);
+            for part in all() {
+                tail.extend_from_slice(part.get(skipped..).unwrap_or_default());
+                skipped = skipped.saturating_sub(part.len());
+            }
+            (self.end, self.tail) = (position + used as u64, tail);
         }
-        Ok(Operation::Write { file: self.file(), position, bytes: aligned })
+        Ok(operation)
     }
 
     /// Prepares zero-filling the whole blocks within `range`.
     pub(super) fn zero_fill(&self, range: Range<u64>) -> Operation {
         let position = range.start.next_multiple_of(BLOCK_BYTES as u64);
         let length = range.end.saturating_sub(position) as usize / BLOCK_BYTES * BLOCK_BYTES;
-        Operation::Write { file: self.file(), position, bytes: AlignedBytes::new(&[], &[], length) }
+        Operation::Write { file: self.file(), position, bytes: AlignedBytes::new([], length) }
     }
 }
 
@@ -155,14 +191,16 @@ mod tests {
         let mut output = SegmentOutput::open(&path).unwrap();
         let mut expected = vec![0; BLOCK_BYTES];
         for (fill, length) in (1..).zip([8, 4088, 0, 100, 9000, 3188, 1]) {
-            let append = output.write(expected.len() as u64, &[&vec![fill; length]]).unwrap();
+            let (head, body) = (vec![fill; length / 4], Arc::new(vec![fill; length - length / 4]));
+            let parts = [Part::Borrowed(&head), if fill == 4 { Part::Borrowed(&body) } else { Part::Shared(&body) }];
+            let append = output.write(expected.len() as u64, &parts).unwrap();
             expected.extend(vec![fill; length]);
             // A sync marker is written between appends.
-            let marker = output.write(0, &[&[fill]]).unwrap();
+            let marker = output.write(0, &[Part::Borrowed(&[fill])]).unwrap();
             expected[0] = fill;
             perform(vec![append, marker, Operation::SyncData(output.file())]).result.unwrap();
         }
-        assert!(output.write(5, &[b"x"]).is_err());
+        assert!(output.write(5, &[Part::Borrowed(b"x")]).is_err());
         expected.resize(expected.len().next_multiple_of(BLOCK_BYTES), 0);
         assert_eq!(std::fs::read(&path).unwrap(), expected);
         std::fs::remove_file(path).unwrap();
