@@ -35,9 +35,9 @@ def _route_pair(free_port: Callable[[], int]) -> tuple[Node, ...]:
     return (_member(0, first), _member(1, last, "--routes", _url(first)))
 
 
-def _three_node_cluster(free_port: Callable[[], int]) -> tuple[Node, ...]:
+def build_cluster(free_port: Callable[[], int], size: int = 3) -> tuple[Node, ...]:
     """List every route on every server, because JetStream needs to know the cluster size."""
-    ports = [free_port() for _ in range(3)]
+    ports = [free_port() for _ in range(size)]
     routes = ",".join(map(_url, ports))
     return tuple(_member(number, port, "--routes", routes) for number, port in enumerate(ports))
 
@@ -75,5 +75,5 @@ _BUILDERS: Mapping[Topology, Callable[[Callable[[], int]], tuple[Node, ...]]] = 
     "route": _route_pair,
     "leaf": _leafnode_pair,
     "gateway": _gateway_pair,
-    "three": _three_node_cluster,
+    "three": build_cluster,
 }

@@ -14,6 +14,8 @@ STREAMS = 300
 WATCHED_KEYS = 1_000
 _CREATES_PER_SECOND = 300
 _BUCKET = "watched"
+_UPDATED_BUCKET = "updated"
+_HISTORY_MAX = 64
 
 
 def _populate(deployment: Deployment) -> None:
@@ -56,21 +58,42 @@ class CreateStreams:
         return extract_metrics(report)
 
 
+def _create_bucket(deployment: Deployment, name: str, *, history: int) -> None:
+    deployment.create_stream(
+        f"KV_{name}",
+        f"$KV.{name}.>",
+        max_msgs_per_subject=history,
+        discard="new",
+        allow_rollup_hdrs=True,
+        deny_delete=True,
+        allow_direct=True,
+    )
+    deployment.settle()
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateKeys:
+    """Each writer updates its key by compare-and-set, with values of 1 KiB. Four watchers must get every update."""
+
+    writers: int
+
+    def prepare(self, setting: Setting) -> None:
+        # A watcher would miss a value that is replaced before its delivery.
+        _create_bucket(setting.deployment, _UPDATED_BUCKET, history=_HISTORY_MAX)
+
+    def measure(self, setting: Setting, number: int) -> dict[str, float]:
+        seconds = setting.schedule.seconds
+        load = ["update", "--bucket", _UPDATED_BUCKET, "--in-flight", str(self.writers)]
+        load += ["--seconds", str(seconds), "--warmup", str(seconds / 5)]
+        return extract_metrics(setting.deployment.generate(load, server=number))
+
+
 class StartWatches:
     """Starts a watch on a bucket of 1,000 keys, reads the initial values and stops it."""
 
     def prepare(self, setting: Setting) -> None:
         deployment = setting.deployment
-        deployment.create_stream(
-            f"KV_{_BUCKET}",
-            f"$KV.{_BUCKET}.>",
-            max_msgs_per_subject=1,
-            discard="new",
-            allow_rollup_hdrs=True,
-            deny_delete=True,
-            allow_direct=True,
-        )
-        deployment.settle()
+        _create_bucket(deployment, _BUCKET, history=1)
         deployment.generate(operations.publish(f"$KV.{_BUCKET}.{{n}}").counted(range(WATCHED_KEYS)))
 
     def measure(self, setting: Setting, number: int) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""One or three JetStream servers of one implementation, ready for load."""
+"""JetStream servers of one implementation, ready for load."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.comparison.rounds import RoundFailedError, run_generator, wait_quiet
-from bench.comparison.topologies import HOST, Node, build_nodes
+from bench.comparison.topologies import HOST, Node, build_cluster
 from bench.kit import process_table
 from bench.kit.api_client import ApiClient, ApiError
 from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, free_port
@@ -28,13 +28,20 @@ _HEALTH_PAUSE_S = 0.05
 
 
 class Deployment:
-    """`replicas` servers at their defaults, in a directory of their own. Use as a context manager.
+    """`nodes` servers at their defaults, or else `replicas`, in a directory of their own. Use as a context manager.
 
     `config` is added to each server's configuration. With `monitored`, each has an HTTP port.
     """
 
     def __init__(
-        self, launch: LaunchSpec, *, generator: Path, replicas: int, config: str = "", monitored: bool = False
+        self,
+        launch: LaunchSpec,
+        *,
+        generator: Path,
+        replicas: int,
+        nodes: int = 0,
+        config: str = "",
+        monitored: bool = False,
     ) -> None:
         self.replicas = replicas
         self.servers: list[Server] = []
@@ -45,14 +52,14 @@ class Deployment:
             self.store = self.directory / "store"
             launch = dataclasses.replace(launch, directory=self.directory)
             storage = StorageSpec(directory=self.store, sync="default")
-            for node in build_nodes("three", free_port) if replicas > 1 else (Node(number=0),):
+            for node in build_cluster(free_port, nodes or replicas) if replicas > 1 else (Node(number=0),):
                 if monitored:
                     self._http_ports.append(free_port())
                     node = dataclasses.replace(node, flags=(*node.flags, "-m", str(self._http_ports[-1])))
                 self.servers.append(Server(launch, "tcp", node=node, storage=storage, config=config))
                 # The data is discarded, and a clean shutdown with many streams takes long.
                 stack.callback(self.servers[-1].kill)
-            for number in range(replicas):
+            for number in range(len(self.servers)):
                 with self.client(number) as client:
                     client.request_until_accepted("INFO", attempt_s=_READY_ATTEMPT_S)
             self._cleanup = stack.pop_all()
@@ -65,7 +72,7 @@ class Deployment:
 
     def server(self, number: int) -> Server:
         """Return server `number`, counting round-robin."""
-        return self.servers[number % self.replicas]
+        return self.servers[number % len(self.servers)]
 
     def client(self, number: int = 0, *, user: str = "") -> ApiClient:
         """Connect to a server."""
@@ -77,7 +84,7 @@ class Deployment:
             return client.request_until_accepted(call, body)
 
     def create_stream(self, name: str, subject: str, *, user: str = "", **settings: object) -> None:
-        """Create a file stream with a replica on every server."""
+        """Create a file stream with `replicas` replicas."""
         config = {"name": name, "subjects": [subject], "num_replicas": self.replicas, **settings}
         self.call(f"STREAM.CREATE.{name}", json.dumps(config), user=user)
 

@@ -102,11 +102,12 @@ def _wait_for_all_servers(deployment: Deployment) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Publish:
-    """`nats bench js pub` with one client, into an empty stream."""
+    """`nats bench js pub` into an empty stream."""
 
     mode: str
     size: int
     typical_per_second: int
+    clients: int = 1
 
     def prepare(self, setting: Setting) -> None:
         _wait_for_all_servers(setting.deployment)
@@ -125,7 +126,7 @@ class Publish:
         return {**metrics, "stored_bytes_per_second": metrics["per_second"] * self.size * deployment.replicas}
 
     def _arguments(self) -> list[str]:
-        return ["js", "pub", self.mode, "cli", "--size", str(self.size)]
+        return ["js", "pub", self.mode, "cli", "--size", str(self.size), "--clients", str(self.clients)]
 
 
 def _put_keys(setting: Setting, *, messages: int, server: int = 0) -> dict[str, float]:

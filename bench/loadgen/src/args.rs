@@ -17,6 +17,7 @@ use crate::scenario::request::RequestPlan;
 use crate::scenario::store::{StopAfter, StorePlan};
 use crate::scenario::streams::StreamPlan;
 use crate::scenario::topology::Shape;
+use crate::scenario::update::UpdatePlan;
 use crate::scenario::watch::WatchPlan;
 use crate::tls;
 
@@ -33,6 +34,7 @@ kinds
   api       REQUEST [--expect TEXT] [--delete SUBJECT] [--in-flight 16] [--messages N] [--first 0] [--cycle N]
   flood     REQUEST [--burst 50000]
   watch     --bucket NAME [--keys 1000]
+  update    --bucket NAME [--in-flight 1] [--watchers 4] [--size 1024]     compare-and-set updates
   idle      [--connections 5000]
   storm
   reconnect --users FILE [--at-once 5000] [--stay true]     one client per line of JWT and hexadecimal seed; needs tls
@@ -99,6 +101,8 @@ pub enum Load {
     Flood(FloodPlan),
     /// Starting KV watches.
     Watch(WatchPlan),
+    /// Compare-and-set updates with watchers.
+    Update(UpdatePlan),
     /// Idle connections.
     Idle {
         /// Number of connections.
@@ -212,6 +216,14 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             duration: options.seconds("seconds", 1.0)?,
             warmup: options.seconds("warmup", 0.2)?,
         }),
+        "update" => Load::Update(UpdatePlan {
+            bucket: options.take("bucket").ok_or_else(|| usage("--bucket is missing"))?,
+            writers: options.positive("in-flight", 1)?,
+            watchers: options.positive("watchers", 4)? as u64,
+            size: options.positive("size", 1024)?,
+            duration: options.seconds("seconds", 1.0)?,
+            warmup: options.seconds("warmup", 0.2)?,
+        }),
         "mqtt" => Load::Mqtt(MqttPlan {
             pairs: options.positive("pairs", 1)?,
             qos: Some(options.number("qos", 0)?)
@@ -241,7 +253,7 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
     let far = match load {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
         Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
-        Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) => address,
+        Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) | Load::Update(_) => address,
         Load::Mqtt(_) | Load::Sessions { .. } => address,
         Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,
     };

@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use args::{Command, Load};
 use failure::{Failure, Result};
 use report::Report;
-use scenario::{api, connections, deliver, flood, flow, interest, reconnect, request, sink, store, watch};
+use scenario::{api, connections, deliver, flood, flow, interest, reconnect, request, sink, store, update, watch};
 
 fn main() -> ExitCode {
     match args::parse(std::env::args().skip(1)).and_then(execute) {
@@ -64,6 +64,7 @@ fn execute(command: Command) -> Result<String> {
         Load::Api(plan) => api::run(&endpoints.near, &plan, &pids)?,
         Load::Flood(plan) => flood::run(&endpoints.near, &plan, &pids)?,
         Load::Watch(plan) => watch::run(&endpoints.near, &plan, &pids)?,
+        Load::Update(plan) => update::run(&endpoints.near, &plan, &pids)?,
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
         Load::Mqtt(plan) => scenario::mqtt::flow(endpoints.near.address, &plan, &pids)?,
         Load::Sessions { sessions } => scenario::mqtt::sessions(endpoints.near.address, sessions, &pids)?,

@@ -16,6 +16,7 @@ pub mod store;
 pub mod streams;
 pub mod subscriber;
 pub mod topology;
+pub mod update;
 pub mod watch;
 
 use std::time::Duration;

@@ -128,13 +128,13 @@ impl Watcher {
 }
 
 /// Returns whether the message is a value, and responds to flow control. A heartbeat means that values are missing.
-fn handle_delivery(message: &Message<'_>, pending: &mut Vec<u8>) -> Result<bool> {
+pub fn handle_delivery(message: &Message<'_>, pending: &mut Vec<u8>) -> Result<bool> {
     if message.headers.is_empty() {
         return Ok(true);
     }
     let Some(reply) = message.reply else {
         let status = String::from_utf8_lossy(message.headers);
-        return Err(Failure::Protocol(format!("{} during the initial values", status.trim_end())));
+        return Err(Failure::Protocol(format!("{} while values are missing", status.trim_end())));
     };
     let _ = write!(pending, "PUB {reply} 0\r\n\r\n");
     Ok(false)
