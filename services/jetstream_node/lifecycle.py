@@ -20,12 +20,26 @@ from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
 from services.jetstream_node.streams.accounts import limit_storage
-from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, BACKUP_TAG, RESPONSE_TAG, RPC_TAG, USAGE_TAG
+from services.jetstream_node.transport.tags import (
+    ANNOUNCEMENT_TAG,
+    BACKUP_TAG,
+    RELAY_TAG,
+    RESPONSE_TAG,
+    RPC_TAG,
+    USAGE_TAG,
+)
 from services.jetstream_node.wiring import Api, Core
 from services.jetstream_node.worker_events import WorkerEvents
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.events import Delivery
-from services.shared.engine.messages import PACKET, PARKED_TAG, REJECTED_TAG, REQUEST_TAG, Subscription
+from services.shared.engine.messages import (
+    PACKET,
+    PARKED_TAG,
+    REJECTED_TAG,
+    REQUEST_TAG,
+    SOLE_REQUEST_TAG,
+    Subscription,
+)
 from services.shared.engine.operations import META, BatchLimits, SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
@@ -54,11 +68,13 @@ class JetStreamNode:
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
+            SOLE_REQUEST_TAG: api.server.on_message,
+            RELAY_TAG: api.server.on_relayed,
             PARKED_TAG: api.server.on_parked,
             REJECTED_TAG: api.server.on_rejected,
             RESPONSE_TAG: core.requester.on_message,
             BACKUP_TAG: api.backups.on_message,
-            ANNOUNCEMENT_TAG: core.nodes.on_message,
+            ANNOUNCEMENT_TAG: self._on_announcement,
             RPC_TAG: core.rpc_server.on_message,
             USAGE_TAG: core.usage.on_message,
         }
@@ -102,6 +118,7 @@ class JetStreamNode:
                     Subscription(system, HELLO, ANNOUNCEMENT_TAG),
                     Subscription(system, subjects.rpc, RPC_TAG),
                     Subscription(system, subjects.handoff, REQUEST_TAG),
+                    Subscription(system, subjects.relay, RELAY_TAG),
                     Subscription(system, subjects.usage, USAGE_TAG),
                 ]
             )
@@ -172,6 +189,10 @@ class JetStreamNode:
     def on_message(self, event: Delivery) -> None:
         """Dispatch a delivery by its subscription tag."""
         self._handlers[event.tag](event)
+
+    def _on_announcement(self, event: Delivery) -> None:
+        self._core.nodes.on_message(event)
+        self._core.claims.review()
 
     def after_events(self, *, dropped: int) -> None:
         """Finish a batch of engine events. The engine has `dropped` so many because the control plane fell behind."""

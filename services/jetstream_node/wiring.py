@@ -18,6 +18,7 @@ from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.serving.backup_access import BackupAccess
+from services.jetstream_node.api.serving.claims import ApiClaims
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
 from services.jetstream_node.api.serving.engine_reads import EngineReads
@@ -95,6 +96,7 @@ class Core(Struct, frozen=True, kw_only=True):
     disk_stalls: DiskStallWatch
     reads: EngineReads
     parking: RequestParking
+    claims: ApiClaims
     usage: UsageExchange
 
 
@@ -126,6 +128,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
 
     def on_leader_change(group: int) -> None:
         reads.revoke(group)
+        claims.on_leader_change(group)
         parking.release()
 
     registry, leaders = Registry(accounts), LeaderTracker(file.node_id, on_leader_change)
@@ -194,6 +197,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
     reads = EngineReads(worker, accounts, leaders, nodes, settings)
+    claims = ApiClaims(worker, leaders, nodes, meta.machine, system=publisher.system)
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(
         cluster=settings.cluster,
@@ -233,6 +237,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         rpc=PeerRpc(rpc_server, requester, nodes, meta, publisher, file),
         reads=reads,
         parking=parking,
+        claims=claims,
         incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
         disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, log),
         usage=usage,
@@ -283,13 +288,14 @@ def build_api(core: Core) -> Api:
     access = BackupAccess(dispatcher, core.registry, core.meta.machine, node=settings.name)
     server = ApiServer(
         dispatcher,
-        core.registry.accounts,
+        core.registry,
         router,
         publisher,
         settings,
         log,
         reads=core.reads,
         parking=core.parking,
+        claims=core.claims,
         backup_access=access,
     )
     return Api(

@@ -39,6 +39,7 @@ class LeaderTracker:
         self._on_change = on_change
         self.local_id = local_id
         self.elections_won = 0
+        self._leader_lost_ns: int | None = None
         self._leaders: dict[int, tuple[int, int]] = {}
         self._offline_since: dict[int, int] = {}
         self._stepped_down_at: dict[int, int] = {}
@@ -56,6 +57,8 @@ class LeaderTracker:
             if previous == self.local_id:
                 self._stepped_down_at[group] = time.time_ns()
                 self._transferring.discard(group)
+            elif previous:
+                self._leader_lost_ns = time.monotonic_ns()
         self._signals.notify(group)
         self._on_change(group)
 
@@ -84,6 +87,10 @@ class LeaderTracker:
         """Return the ID of the group's leader, or 0 if none is known or it is unreachable."""
         leader = self._leaders.get(group, (0, 0))[0]
         return 0 if leader in self._offline_since else leader
+
+    def has_lost_leader(self, *, within_ns: int) -> bool:
+        """Return whether another node has recently ceased to lead one of this node's groups."""
+        return self._leader_lost_ns is not None and time.monotonic_ns() < self._leader_lost_ns + within_ns
 
     def term(self, group: int) -> int:
         """Return the Raft term as of the last role change."""

@@ -33,6 +33,8 @@ PARKED_TAG: Final = REQUEST_TAG + 1
 """The tag of API requests that the engine kept while another node was responsible."""
 REJECTED_TAG: Final = REQUEST_TAG + 2
 """The tag of the number of an account's API requests that the engine has rejected, in decimal."""
+SOLE_REQUEST_TAG: Final = REQUEST_TAG + 3
+"""The tag of API requests that no other jetstream_node has received."""
 
 
 class Message(Struct, frozen=True):

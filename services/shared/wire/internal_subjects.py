@@ -34,6 +34,15 @@ USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
 LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 """Asks routers to send all of those connections again."""
 
+FOLLOW_CLAIMS: Final = f"{NODE_PREFIX}API.CLAIMS"
+"""While its jetstream_node subscribes to this subject, a router sends API requests only to their claimant."""
+
+CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
+"""Interest in this subject, in any account, claims the meta leader's API requests. A stream's name may follow."""
+
+CLAIM_QUEUE: Final = f"{CLUSTER_PREFIX}THROTTLE"
+"""Interest with this queue name receives nothing, and only natsfleet routers learn of it."""
+
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
 
@@ -82,6 +91,8 @@ class ClusterSubjects:
         """Requests to the leader of a Raft group."""
         self.handoff = f"{prefix}.HANDOFF"
         """API requests that a former leader passes to its successor."""
+        self.relay = f"{prefix}.RELAY"
+        """API requests that their sole recipient cannot answer."""
         self.usage = f"{prefix}.USAGE"
         """The sizes of streams in accounts with storage limits."""
         self.dead_letter_prefix = f"{prefix}.DEAD."

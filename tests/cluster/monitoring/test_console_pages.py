@@ -71,7 +71,9 @@ async def test_every_link_leads_to_a_page(fleet, originals, mqtt5):
 
     async def has_remotes():
         kinds = {node["kind"] for node in (await load_page(fleet["n1"], "overview"))["Topology"]["nodes"]}
-        return {"gateway", "leafnode"} <= kinds and "far" in column((await load_page(fleet["n1"], "servers"))["Servers"])
+        return {"gateway", "leafnode"} <= kinds and "far" in column(
+            (await load_page(fleet["n1"], "servers"))["Servers"]
+        )
 
     await eventually(has_remotes, within_s=30)
     visited = set()

@@ -6,6 +6,8 @@ use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, I
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
+use crate::role_link::api_claims::{LOCAL_API_PREFIX, WATCH_SUBJECT};
+use crate::subjects::reserved::THROTTLE_QUEUE;
 
 impl Engine {
     /// Propagates a change of `delta` in the interest of the connection in `slot`. `origin` is the leafnode cluster if
@@ -17,6 +19,11 @@ impl Engine {
         let advertised = self.conns.settings().routes && self.is_advertised(slot, account_id, subject);
         let source = InterestSource::from_owner(owner);
         if advertised {
+            // Servers and jetstream_nodes send their own notices.
+            if propagates_to_exporters(owner.kind) && owner.kind != ConnKind::JetStream || owner.kind == ConnKind::Link
+            {
+                self.count_api_watch(interest, delta);
+            }
             self.count_interest(source, interest, delta);
         }
         if !self.leafnodes.is_empty() {
@@ -29,6 +36,7 @@ impl Engine {
         let source = InterestSource::from_owner(owner);
         for (exporter, remote) in self.accounts.exporter_subjects(account_id, subject) {
             if advertised {
+                self.count_api_watch((exporter, &remote, queue), delta);
                 self.count_interest(source, (exporter, &remote, queue), delta);
             }
             self.leafnodes.update_interest(&mut self.conns, &self.accounts, owner, (exporter, &remote, queue), delta);
@@ -58,6 +66,7 @@ impl Engine {
         for (source, account_id, subject, queue, weight) in interest {
             for (exporter, remote) in self.accounts.exporter_subjects(account_id, &subject) {
                 let delta = if added { i64::from(weight) } else { -i64::from(weight) };
+                self.count_api_watch((exporter, &remote, queue.as_deref()), delta);
                 self.count_interest(source, (exporter, &remote, queue.as_deref()), delta);
             }
         }
@@ -90,6 +99,13 @@ impl Engine {
                 is_callout_inbox(subject) || self.accounts.get(account).is_some_and(|account| account.system)
             }
             _ => false,
+        }
+    }
+
+    /// Announces interest that other routers could mistake for that of this node's JetStream API.
+    fn count_api_watch(&mut self, (account, subject, queue): InterestRef<'_>, delta: i64) {
+        if queue.is_none() && subject.starts_with(LOCAL_API_PREFIX) {
+            self.count_interest(InterestSource::Local, (account, WATCH_SUBJECT, Some(THROTTLE_QUEUE)), delta);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
 use crate::routing::holds::SubscriptionChange;
 use crate::subjects::permissions::Permissions;
-use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
+use crate::subjects::reserved::{is_router_queue, SubjectScope};
 use crate::subjects::subject;
 
 impl Engine {
@@ -58,7 +58,7 @@ impl Engine {
             account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
         let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
         let is_extension =
-            queue.is_some_and(|(name, _)| name == THROTTLE_QUEUE) || (scope.is_internal() && kind.is_gateway());
+            queue.is_some_and(|(name, _)| is_router_queue(name)) || (scope.is_internal() && kind.is_gateway());
         if !scope.includes(kind) || (is_extension && !may_throttle) {
             return;
         }

@@ -4,8 +4,14 @@ use std::collections::BTreeSet;
 
 use crate::engine::Engine;
 use crate::monitoring::Backlog;
+use crate::role_link::api_claims::{LOCAL_API_PREFIX, WATCH_SUBJECT};
+use crate::role_link::publish_group;
 use crate::role_link::stream_input::Capacity;
+use crate::subjects::reserved::THROTTLE_QUEUE;
 use crate::subjects::subject;
+
+/// Follows the sid of a stream's subscription to API requests in that of its watch notice. No subject has a space.
+const WATCH_SID_SUFFIX: &[u8] = b" watch";
 
 impl Engine {
     /// Puts the engine in jetstream_node mode. `capacity` limits the input queued for the stream worker.
@@ -30,6 +36,9 @@ impl Engine {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
         if !conn.subs.contains_key(sid.as_slice()) {
             conn.admission.account = account;
+            if publish_group(tag).is_some() && subject.starts_with(LOCAL_API_PREFIX) {
+                self.add_sub(slot, WATCH_SUBJECT, Some(THROTTLE_QUEUE), &[&sid, WATCH_SID_SUFFIX].concat());
+            }
             self.add_sub(slot, subject, queue, &sid);
         } else if queue.is_none() {
             self.router.readvertise(&mut self.conns, &self.accounts, account, subject);
@@ -46,9 +55,11 @@ impl Engine {
     /// Removes a subscription.
     pub fn unsubscribe_streams(&mut self, account: u32, subject: &[u8], tag: u64) {
         let sid = build_sid(account, subject, tag);
-        let conn = self.router.subscriber().and_then(|slot| self.conns.get(slot));
-        if let Some(sub) = conn.and_then(|conn| conn.subs.get(sid.as_slice()).copied()) {
-            self.remove_sub(sub);
+        for sid in [[&sid, WATCH_SID_SUFFIX].concat(), sid] {
+            let conn = self.router.subscriber().and_then(|slot| self.conns.get(slot));
+            if let Some(sub) = conn.and_then(|conn| conn.subs.get(sid.as_slice()).copied()) {
+                self.remove_sub(sub);
+            }
         }
         self.router.remove_stream_subject(account, subject, tag);
     }

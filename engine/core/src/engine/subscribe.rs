@@ -5,7 +5,7 @@ use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::errors::{self, CloseReason};
 use crate::routing::holds::SubscriptionChange;
-use crate::subjects::reserved::THROTTLE_QUEUE;
+use crate::subjects::reserved::is_router_queue;
 use crate::subjects::subject;
 
 /// Queue group name reserved for servers.
@@ -17,7 +17,7 @@ impl Engine {
         let verbose = conn.admission.options.verbose;
         let permitted =
             conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_subscribe(subject, queue));
-        if !permitted || queue == Some(RESERVED_QUEUE) || queue == Some(THROTTLE_QUEUE) {
+        if !permitted || queue == Some(RESERVED_QUEUE) || queue.is_some_and(is_router_queue) {
             let text = format_violation(subject, queue);
             self.conns.reject_subscription(slot, (subject, queue, sid), &text);
             return;

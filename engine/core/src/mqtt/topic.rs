@@ -4,7 +4,7 @@
 //! which no topic name can contain.
 
 use crate::mqtt::codec::is_text;
-use crate::subjects::reserved::THROTTLE_QUEUE;
+use crate::subjects::reserved::is_router_queue;
 use crate::subjects::subject;
 
 /// Subjects of the server's own MQTT traffic. Clients can neither publish nor subscribe to them.
@@ -140,7 +140,7 @@ impl Filter {
     /// Parses a filter, which may have the form `$share/<group>/<filter>`.
     pub fn parse(filter: &[u8]) -> Result<Self, &'static str> {
         let (group, filter) = split_shared(filter)?;
-        if group.is_some_and(|group| group == b"_sys_" || group == THROTTLE_QUEUE) {
+        if group.is_some_and(|group| group == b"_sys_" || is_router_queue(group)) {
             return Err("the share name is reserved");
         }
         let group = group.map(|name| name.iter().map(|&byte| if byte == b' ' { b'+' } else { byte }).collect());

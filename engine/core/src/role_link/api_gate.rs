@@ -9,7 +9,7 @@ use crate::monitoring::{Backlog, Event, EventQueue};
 use crate::protocol::error_codes::ErrorCode;
 use crate::role_link::api_parking::{self, Parking};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
-use crate::role_link::stream_input::{Intake, Record, API_READ, KIND_BITS};
+use crate::role_link::stream_input::{Intake, Record, KIND_BITS, SOLE_API_READ};
 use crate::role_link::stream_output::{MessageWriter, OutgoingMessage};
 use crate::role_link::trace::REPORT_ACCOUNT;
 
@@ -19,6 +19,8 @@ pub const REQUEST_TAG: u64 = 1 << 32;
 pub const PARKED_TAG: u64 = REQUEST_TAG + 1;
 /// The tag of the number of an account's API requests that the engine has rejected, in decimal.
 pub const REJECTED_TAG: u64 = REQUEST_TAG + 2;
+/// The tag of API requests that no other jetstream_node has received.
+pub const SOLE_REQUEST_TAG: u64 = REQUEST_TAG + 3;
 
 /// In place of the account of a worker's message: it is a [`ReadOutcome`] for the gate.
 pub(super) const OUTCOME_ACCOUNT: u32 = REPORT_ACCOUNT - 1;
@@ -53,6 +55,7 @@ impl ReadOutcome<'_> {
     pub fn push(&self, out: &mut Vec<u8>, account: u32) {
         let (kind, request) = match self {
             Self::Answered(_) => (0, None),
+            Self::Declined(request) if is_sole(request) => (3, Some(request)),
             Self::Declined(request) => (1, Some(request)),
             Self::Rejected(request) => (2, Some(request)),
         };
@@ -76,6 +79,7 @@ impl<'a> ReadOutcome<'a> {
         Some(match message.watch >> 32 {
             0 => Self::Answered(Backlog { count: number(0)?, bytes: number(4)? }),
             1 => Self::Declined(request),
+            3 => Self::Declined(Record { tag: SOLE_API_READ, ..request }),
             _ => Self::Rejected(request),
         })
     }
@@ -126,13 +130,13 @@ pub(super) struct ApiGate {
 }
 
 impl ApiGate {
-    /// Takes a delivery with [`REQUEST_TAG`].
+    /// Takes a delivery with [`REQUEST_TAG`]. The record's tag is `API_READ` or `SOLE_API_READ`.
     pub fn admit(&mut self, account: u32, request: &Record<'_>, to: (&mut Intake, &mut EventQueue), now_ns: u64) {
         let (intake, events) = to;
         let Some(subject) = ApiSubject::parse(request.subject) else {
             return events.push(to_delivery(REQUEST_TAG, account, request));
         };
-        if self.parking.covers(account, &subject, now_ns) {
+        if !is_sole(request) && self.parking.covers(account, &subject, now_ns) {
             if !request.reply.is_empty() && request.bytes() <= api_parking::REQUEST_BYTES_MAX {
                 self.parking.park(to_delivery(PARKED_TAG, account, request), now_ns);
             }
@@ -147,10 +151,10 @@ impl ApiGate {
         self.total = self.total + size;
         if is_engine_read(subject.target, request) {
             load.worker = load.worker + size;
-            intake.enqueue(account, &Record { tag: account << KIND_BITS | API_READ, ..*request });
+            intake.enqueue(account, &Record { tag: account << KIND_BITS | request.tag, ..*request });
         } else {
             load.control_plane = load.control_plane + size;
-            events.push(to_delivery(REQUEST_TAG, account, request));
+            events.push(to_request(account, request));
         }
     }
 
@@ -163,7 +167,7 @@ impl ApiGate {
             ReadOutcome::Declined(request) => {
                 let size = Backlog { count: 1, bytes: request.bytes() };
                 (load.worker, load.control_plane) = (load.worker - size, load.control_plane + size);
-                events.push(to_delivery(REQUEST_TAG, account, &request));
+                events.push(to_request(account, &request));
             }
             ReadOutcome::Rejected(request) => {
                 load.worker = load.worker - Backlog { count: 1, bytes: request.bytes() };
@@ -267,6 +271,14 @@ fn error_for(target: ApiTarget<'_>) -> String {
     }
 }
 
+fn is_sole(request: &Record<'_>) -> bool {
+    request.tag & ((1 << KIND_BITS) - 1) == SOLE_API_READ
+}
+
+fn to_request(account: u32, request: &Record<'_>) -> Event {
+    to_delivery(if is_sole(request) { SOLE_REQUEST_TAG } else { REQUEST_TAG }, account, request)
+}
+
 fn to_delivery(tag: u64, account: u32, request: &Record<'_>) -> Event {
     Event::Delivery {
         tag,
@@ -282,7 +294,7 @@ fn to_delivery(tag: u64, account: u32, request: &Record<'_>) -> Event {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::role_link::stream_input::records;
+    use crate::role_link::stream_input::{records, API_READ};
     use crate::role_link::stream_output::decode_messages;
 
     struct Node {
@@ -298,8 +310,13 @@ mod tests {
 
         fn send(&mut self, account: u32, request: &str, headers: &str, count: usize) {
             let subject = format!("$JS.API.{request}");
-            let record =
-                Record { tag: 0, subject: subject.as_bytes(), reply: b"r", headers: headers.as_bytes(), payload: b"" };
+            let record = Record {
+                tag: API_READ,
+                subject: subject.as_bytes(),
+                reply: b"r",
+                headers: headers.as_bytes(),
+                payload: b"",
+            };
             (0..count).for_each(|_| self.gate.admit(account, &record, (&mut self.intake, &mut self.events), 1));
         }
 
@@ -339,6 +356,22 @@ mod tests {
         assert_eq!(node.events.pop(), Some(to_delivery(REQUEST_TAG, 1, &request)));
         assert_eq!((node.throttles(), node.gate.take_rejections().len()), (vec![(1, false)], 1));
         assert_eq!(node.gate.total, Backlog::default());
+    }
+
+    #[test]
+    fn sole_request_is_not_parked_and_keeps_its_mark() {
+        let mut node = Node::new();
+        node.gate.parking.lease(1, b"S", 2);
+        for subject in [&b"$JS.API.CONSUMER.NAMES.S"[..], b"$JS.API.STREAM.INFO.S"] {
+            let request = Record { tag: SOLE_API_READ, subject, reply: b"r", headers: b"", payload: b"" };
+            node.gate.admit(1, &request, (&mut node.intake, &mut node.events), 1);
+        }
+        let (input, mut output) = (node.intake.swap_buffer(Vec::new()).0, Vec::new());
+        records(&input).for_each(|request| ReadOutcome::Declined(request).push(&mut output, 1));
+        decode_messages(&output).for_each(|message| node.gate.on_outcome(&message, &mut node.events));
+        for _ in 0..2 {
+            assert!(matches!(node.events.pop(), Some(Event::Delivery { tag: SOLE_REQUEST_TAG, .. })));
+        }
     }
 
     #[test]

@@ -403,7 +403,7 @@ fn is_one_argument(text: &[u8]) -> bool {
 }
 
 /// Returns the Raft group of a `PUBLISH` tag, or `None` for other tags.
-fn publish_group(tag: u64) -> Option<u32> {
+pub(crate) fn publish_group(tag: u64) -> Option<u32> {
     let tag = u32::try_from(tag).ok()?;
     (tag & ((1 << KIND_BITS) - 1) == PUBLISH).then_some(tag >> KIND_BITS)
 }

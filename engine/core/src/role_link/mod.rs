@@ -3,6 +3,7 @@
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
 //! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
 
+pub(crate) mod api_claims;
 pub mod api_gate;
 mod api_parking;
 pub mod api_subject;
@@ -15,6 +16,7 @@ pub(crate) mod supercluster;
 pub mod trace;
 pub(crate) mod watches;
 
+pub(crate) use jetstream_side::publish_group;
 pub(crate) use jetstream_side::RouterLink;
 pub use jetstream_side::CONTROL_PLANE_WATCH;
 pub(crate) use router_side::{overflow_bytes, JetStreamLink, LINK_BACKLOG_BYTES};

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::accounts::Accounts;
 use crate::connections::{Connections, BLOCKED_BYTES, LINK_PENDING_MAX};
 use crate::protocol::{ConnKind, GatewayReply, Message};
+use crate::role_link::api_claims::Recipients;
 use crate::role_link::control::{group_of, Address, Control};
 use crate::role_link::watches::{Destination, Key, Watch, Watches};
 use crate::settings::Settings;
@@ -65,12 +66,22 @@ pub(crate) struct JetStreamLink {
     throttled: Throttled,
     /// A throttle has been lifted since the last `take_released`.
     released: bool,
+    /// Those of the API request that is being dispatched.
+    api_recipients: Recipients,
 }
 
 impl JetStreamLink {
     #[inline]
     pub(crate) fn slot(&self) -> Option<u32> {
         self.slot
+    }
+
+    pub(crate) fn api_recipients(&self) -> Recipients {
+        self.api_recipients
+    }
+
+    pub(crate) fn set_api_recipients(&mut self, recipients: Recipients) {
+        self.api_recipients = recipients;
     }
 
     pub(crate) fn record_backlog(&mut self, link: u32) {

@@ -42,6 +42,8 @@ pub const INBOX_GONE: u32 = 9;
 pub const PAUSE: u32 = 10;
 /// An API request that the stream worker may answer. The rest of its tag is the account instead of a group.
 pub const API_READ: u32 = 13;
+/// The same, for a request that no other jetstream_node has received.
+pub const SOLE_API_READ: u32 = 12;
 
 /// An inbound message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

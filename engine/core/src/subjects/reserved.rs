@@ -10,6 +10,8 @@ pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 /// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
+/// Listed as a queue group of an API request that no other jetstream_node receives.
+pub(crate) const SOLE_RECIPIENT: &[u8] = b"$NF.SOLE";
 /// Ack payload with which a router returns a delivery that its subscriber may not read.
 pub const WITHHELD: &[u8] = b"-WITHHELD";
 /// Ack payload that has a consumer deliver all its pending messages again, in order. The confirmation has the last
@@ -113,6 +115,11 @@ pub(crate) fn is_audited(api_subject: &[u8]) -> bool {
 pub(crate) fn is_jetstream_subscription(subject: &[u8]) -> bool {
     let names_a_stream = |prefix| subject.strip_prefix(prefix).is_some_and(|rest: &[u8]| rest != b">");
     is_api(subject) || names_a_stream(ACK_PREFIX) || names_a_stream(FLOW_CONTROL_PREFIX)
+}
+
+/// Whether routers give this queue name a meaning of their own, so that no subscriber may use it.
+pub(crate) fn is_router_queue(name: &[u8]) -> bool {
+    name == THROTTLE_QUEUE || name == SOLE_RECIPIENT
 }
 
 /// Returns true if the reply subject marks a consumer delivery. Clients may not use such reply subjects.

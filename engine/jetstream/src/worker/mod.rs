@@ -283,7 +283,11 @@ impl StreamWorker {
             let group = tag >> stream_input::KIND_BITS;
             match InboundKind::from_tag(tag) {
                 _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
-                _ if tag == group << stream_input::KIND_BITS | stream_input::API_READ => {
+                _ if matches!(
+                    tag ^ group << stream_input::KIND_BITS,
+                    stream_input::API_READ | stream_input::SOLE_API_READ
+                ) =>
+                {
                     let ctx =
                         ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
                     self.api_reads.receive(ctx, group, batch)

@@ -8,6 +8,7 @@ from services.jetstream_node.api.handlers.request import Request, SyncHandler
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.streams.registry import Account
 from services.shared.engine.events import Delivery
+from services.shared.engine.messages import SOLE_REQUEST_TAG
 
 
 class ApiCall(Struct):
@@ -21,6 +22,11 @@ class ApiCall(Struct):
     prepared: SyncHandler | None = None
     lock_scope: str = ""
     """The consumer that a mutation has locked. Empty if it has locked the whole stream."""
+
+    @property
+    def is_sole(self) -> bool:
+        """Whether no other node has received the request."""
+        return self.event.tag == SOLE_REQUEST_TAG
 
     @property
     def size_bytes(self) -> int:

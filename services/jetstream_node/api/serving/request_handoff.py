@@ -6,13 +6,15 @@ it deferred it too. The notice and the request may arrive in either order.
 
 A request to step down can reach a slow node after it has made that node the leader. The node that executes one
 therefore sends a receipt, and no other node executes it.
+
+A node that is the sole recipient of a request (ADR-0059) and cannot answer it first relays it to all nodes.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 
 from services.jetstream_node.cluster.client_cluster import strip_gateway_prefix
 from services.jetstream_node.cluster.leaders import Transferee
@@ -38,6 +40,23 @@ class RequestKey(Struct, frozen=True):
     def canonical(self) -> RequestKey:
         """Return the key without the prefix that the reply subject has behind a gateway."""
         return RequestKey(self.account, self.subject, strip_gateway_prefix(self.reply))
+
+
+class RelayedRequest(Struct, frozen=True):
+    """A request that its sole recipient passes on. Only the nodes of the cluster can publish one."""
+
+    account: str
+    subject: bytes
+    reply: bytes
+    headers: bytes
+    payload: bytes
+
+    def encode(self) -> bytes:
+        return msgpack.encode(self)
+
+    @classmethod
+    def decode(cls, data: bytes) -> RelayedRequest:
+        return msgpack.decode(data, type=cls)
 
 
 class RequestHandoff(Generic[Request]):

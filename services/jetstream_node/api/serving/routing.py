@@ -1,4 +1,4 @@
-"""Decides which node responds to an API request. Every node receives it (ADR-0022)."""
+"""Decides which node responds to an API request. Every node receives it, unless one has claimed it (ADR-0022)."""
 
 from __future__ import annotations
 

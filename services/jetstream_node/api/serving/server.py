@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, cast
 
 import trio
@@ -13,6 +13,7 @@ from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandl
 from services.jetstream_node.api.handlers.request_info import parse_requester_account
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
+from services.jetstream_node.api.serving.claims import ApiClaims
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
@@ -20,6 +21,7 @@ from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, St
 from services.jetstream_node.api.serving.parking import RequestParking
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.serving.request_handoff import (
+    RelayedRequest,
     RequestHandoff,
     RequestKey,
     StepDownReceipts,
@@ -32,7 +34,7 @@ from services.jetstream_node.api.serving.responses import ResponseSender
 from services.jetstream_node.api.serving.routing import RequestRouter, Route
 from services.jetstream_node.cluster.leaders import Transferee
 from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.jetstream_node.transport.publisher import Publisher
@@ -64,7 +66,7 @@ class ApiServer:
     def __init__(
         self,
         dispatcher: ApiDispatcher,
-        accounts: Mapping[int, Account],
+        registry: Registry,
         router: RequestRouter,
         publisher: Publisher,
         settings: NodeSettings,
@@ -72,13 +74,16 @@ class ApiServer:
         *,
         reads: EngineReads,
         parking: RequestParking,
+        claims: ApiClaims,
         backup_access: BackupAccess,
     ) -> None:
         self._backup_access = backup_access
         self._reads = reads
         self._parking = parking
+        self._claims = claims
         self._dispatcher = dispatcher
-        self._accounts = accounts
+        self._registry = registry
+        self._accounts = registry.accounts
         self._router = router
         self._publisher = publisher
         self._settings = settings
@@ -141,6 +146,13 @@ class ApiServer:
             self._on_handoff(event.payload)
         elif (call := self._match(subject, event)) is not None:
             self._admit(call)
+
+    def on_relayed(self, event: Delivery) -> None:
+        """Handle a request that its sole recipient has passed on to all nodes."""
+        request = RelayedRequest.decode(event.payload)
+        if (account := self._registry.find_account(request.account)) is not None and account.number in self._subscribed:
+            message = request.subject, request.reply, request.headers, request.payload
+            self.on_message(Delivery(REQUEST_TAG, account.number, 0, *message))
 
     def on_parked(self, event: Delivery) -> None:
         """Keep a request that the engine had parked, in case the previous leader hands it off."""
@@ -293,6 +305,7 @@ class ApiServer:
         if not self._in_flight:
             self._idle.set()
         if response is not None:
+            self._claims.claim(call)
             try:
                 self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
             except Exception as error:
@@ -343,6 +356,11 @@ class ApiServer:
 
     def _defer(self, call: ApiCall, *, transferee: Transferee | None) -> None:
         """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
+        if call.is_sole:
+            event = call.event
+            request = RelayedRequest(call.account.name, event.subject, event.reply, event.headers, event.payload)
+            self._publisher.broadcast(self._publisher.subjects.relay, request.encode())
+            return
         if not call.event.reply or self._publisher.system is None:
             return
         key = _request_key(call)

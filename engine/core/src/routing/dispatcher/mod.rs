@@ -19,7 +19,7 @@ use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
 use crate::protocol::{lists_queue, ConnKind, Message};
 use crate::role_link::api_gate::REQUEST_TAG;
-use crate::role_link::stream_input::Record;
+use crate::role_link::stream_input::{Record, API_READ, SOLE_API_READ};
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
 use crate::routing::forwarding_rules::{
@@ -28,7 +28,7 @@ use crate::routing::forwarding_rules::{
 use crate::routing::message_trace::MessageTrace;
 use crate::routing::ReadCheck;
 use crate::settings::Settings;
-use crate::subjects::reserved::is_delivery;
+use crate::subjects::reserved::{is_delivery, SOLE_RECIPIENT};
 use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
 
 /// Delivers one message to the receivers in its match result.
@@ -341,7 +341,14 @@ impl<'a> Dispatcher<'a> {
         }
         let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
         if tag == REQUEST_TAG && kind == ConnKind::Streams {
-            let request = Record { tag: 0, subject, reply, headers: &headers, payload };
+            let is_sole = message.queue_filter.is_some_and(|queues| lists_queue(queues, SOLE_RECIPIENT));
+            let request = Record {
+                tag: if is_sole { SOLE_API_READ } else { API_READ },
+                subject,
+                reply,
+                headers: &headers,
+                payload,
+            };
             return self.router.admit_api_request(account, &request, self.events, message.now_ns);
         }
         self.events.push(Event::Delivery {
