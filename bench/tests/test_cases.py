@@ -102,7 +102,8 @@ def test_topology_matches_name() -> None:
 
 def test_sync_mode_matches_name() -> None:
     for case in all_cases():
-        assert (case.sync is not None) == case.name.startswith(("js-", "api-", "cli-", "read-", "memory-", "mqtt-"))
+        uses_jetstream = case.name.startswith(("js-", "api-", "cli-", "kv-", "read-", "memory-", "mqtt-"))
+        assert (case.sync is not None) == uses_jetstream
         assert (case.sync == "always") == case.name.endswith("-always")
 
 
