@@ -58,11 +58,12 @@ def create_temp_run_dir(temp_dir: str, *, pid: int, prefix: str = _TEMPORARY_PRE
     for number in itertools.count():
         path = os.path.join(temp_dir, f"{prefix}{pid}{f'-{number}' if number else ''}")
         os.makedirs(path, mode=0o700, exist_ok=True)
-        if os.stat(path).st_uid != os.getuid():
-            raise PermissionError(f"{path} is owned by another user")
-        lock = _try_lock(path)
-        if lock is not None:
-            return path, lock
+        # Until it is locked, another node that starts can take the directory for a stale one and remove it.
+        with suppress(FileNotFoundError):
+            if os.stat(path).st_uid != os.getuid():
+                raise PermissionError(f"{path} is owned by another user")
+            if (lock := _try_lock(path)) is not None:
+                return path, lock
     raise AssertionError("unreachable")
 
 

@@ -85,3 +85,17 @@ def test_run_dir_name_matching() -> None:
     assert not is_run_dir("natsfleet-")
     assert not is_run_dir("12")
     assert not is_run_dir("natsfleet-12\n")
+
+
+def test_run_dir_survives_the_clean_up_of_a_node_that_starts_at_the_same_time(tmp_path, monkeypatch):
+    create = os.makedirs
+
+    def create_and_lose(path, **options):
+        create(path, **options)
+        monkeypatch.undo()
+        remove_stale_run_dirs(str(tmp_path))
+
+    monkeypatch.setattr(os, "makedirs", create_and_lose)
+    path, lock = create_temp_run_dir(str(tmp_path), pid=7)
+    assert is_locked(path)
+    os.close(lock)
