@@ -185,7 +185,8 @@ class JetStreamCluster:
 
         async def is_leader() -> bool:
             async with self.client(via) as js:
-                await js.api_unchecked(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": to})
+                # After a fault, `via` may not have its route to the leader yet, and the request is then lost.
+                await js.try_api(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": to})
                 return (await self._try_cluster_info(js, stream)).get("leader") == to
 
         await eventually(is_leader, within_s=CONVERGE_TIMEOUT_S, what=f"{to} to lead {stream}")
