@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Any, Final, Generic, TypeVar
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
 from services.jetstream_node.cluster.client_cluster import strip_gateway_prefix
 from services.jetstream_node.cluster.leaders import Transferee
@@ -55,8 +55,12 @@ class RelayedRequest(Struct, frozen=True):
         return msgpack.encode(self)
 
     @classmethod
-    def decode(cls, data: bytes) -> RelayedRequest:
-        return msgpack.decode(data, type=cls)
+    def decode(cls, data: bytes) -> RelayedRequest | None:
+        """Return None if the data is malformed."""
+        try:
+            return msgpack.decode(data, type=cls)
+        except (DecodeError, UnicodeDecodeError, RecursionError):
+            return None
 
 
 class RequestHandoff(Generic[Request]):

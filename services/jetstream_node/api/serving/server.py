@@ -149,7 +149,8 @@ class ApiServer:
 
     def on_relayed(self, event: Delivery) -> None:
         """Handle a request that its sole recipient has passed on to all nodes."""
-        request = RelayedRequest.decode(event.payload)
+        if (request := RelayedRequest.decode(event.payload)) is None:
+            return
         if (account := self._registry.find_account(request.account)) is not None and account.number in self._subscribed:
             message = request.subject, request.reply, request.headers, request.payload
             self.on_message(Delivery(REQUEST_TAG, account.number, 0, *message))
