@@ -8,6 +8,7 @@ import pytest
 
 from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 
@@ -28,14 +29,14 @@ async def count_received(server, account):
     return next(row["received"]["msgs"] for row in rows if row["acc"] == account)
 
 
-async def wait_claimed(cluster, js, call="STREAM.INFO.S", *, leader):
+async def wait_claimed(cluster, js, call="STREAM.INFO.S", *, leader, domain=""):
     """Wait until requests through `n1` leave out a node, and return that node."""
     bystander = "n3" if leader == "n2" else "n2"
 
     async def is_left_out():
         before = await count_received(cluster.fleet[bystander], "APP")
         for _ in range(REQUESTS):
-            await js.api(call)
+            assert await js.try_api(call, domain=domain), f"{call} failed"
         return await count_received(cluster.fleet[bystander], "APP") == before
 
     await eventually(is_left_out, within_s=RECOVERY_S, what=f"{call} to leave out {bystander}")
@@ -53,6 +54,17 @@ async def test_requests_reach_only_their_leader(cluster):
             await wait_claimed(cluster, js, call, leader=leader)
         meta_leader = (await get(cluster.fleet["n1"], "/jsz")).json()["meta_cluster"]["leader"]
         await wait_claimed(cluster, js, "STREAM.NAMES", leader=meta_leader)
+
+
+async def test_requests_from_a_leafnode_reach_only_their_leader(fleet):
+    hub, cluster = fleet.addresses("hub")["hub"], OperatedCluster(fleet)
+    cluster.start("n1", more=f'leafnodes {{ listen: "{hub}" }}', jetstream="domain: hub")
+    cluster.start("n2", "n3", jetstream="domain: hub")
+    await cluster.seed("S", num_replicas=3)
+    fleet.start("edge", f'leafnodes {{ remotes: [{{ url: "nats://app:app@{hub}" }}] }}')
+    async with jetstream_client(fleet["edge"]) as js:
+        info = await eventually(lambda: js.try_api("STREAM.INFO.S", domain="hub"), within_s=RECOVERY_S)
+        await wait_claimed(cluster, js, leader=info["cluster"]["leader"], domain="hub")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,8 @@ use crate::role_link::stream_input::Capacity;
 use crate::subjects::reserved::THROTTLE_QUEUE;
 use crate::subjects::subject;
 
-/// Follows the sid of a stream's subscription to API requests in that of its watch notice. No subject has a space.
+/// A stream that stores API requests also subscribes to `WATCH_SUBJECT`. That sid is the stream's own plus this suffix,
+/// which no subject can contain.
 const WATCH_SID_SUFFIX: &[u8] = b" watch";
 
 impl Engine {

@@ -13,7 +13,7 @@ use crate::subjects::reserved::THROTTLE_QUEUE;
 const CLAIM_SUBJECT: &[u8] = b"$NF.LEADS";
 /// While its jetstream_node subscribes to this in the system account, a router follows the claims.
 const FOLLOW_CLAIMS_SUBJECT: &[u8] = b"$NF.NODE.API.CLAIMS";
-/// Announces that a server's interest in the API is not only that of its jetstream_node's API.
+/// Interest in this is a watch notice: a client or a stream on that server subscribes to API requests, and must get all.
 pub(crate) const WATCH_SUBJECT: &[u8] = b"$NF.WATCHES";
 /// Requests without a domain. Those for the local domain have been mapped to this prefix.
 pub(crate) const LOCAL_API_PREFIX: &[u8] = b"$JS.API.";

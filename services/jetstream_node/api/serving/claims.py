@@ -82,6 +82,7 @@ class ApiClaims:
             update([Subscription(self._system, FOLLOW_CLAIMS, REQUEST_TAG)])
 
     def _has_doubts(self) -> bool:
-        """Claims do not cross gateways, so the nodes of another cluster would receive a claimed request too."""
+        """Return whether a claim may be stale, or may not keep its request from all other nodes."""
         has_lost_leader = self._leaders.has_lost_leader(within_ns=DOUBT_NS)
+        # Claims do not cross gateways, so the nodes of another cluster would receive a claimed request too.
         return has_lost_leader or self._nodes.local.has_gateway or bool(self._nodes.conflict)
