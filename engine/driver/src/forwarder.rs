@@ -3,18 +3,17 @@
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering;
-use std::sync::{mpsc, Arc};
+use std::sync::{mpsc, Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::monitoring::Event;
 
 use crate::event_loop::shared::Shared;
-use crate::event_loop::EventLoop;
-use crate::sys::Waker;
+use crate::event_loop::{EventLoop, SharedLoop};
 
-/// Matching recurses once per token, and a subject may have thousands.
-const STACK_BYTES: usize = 32 << 20;
+/// The stack of a thread that runs an event loop. Matching recurses once per token, and a subject may have thousands.
+pub const STACK_BYTES: usize = 32 << 20;
 
 /// The forwarding thread has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +22,7 @@ pub struct StoppedError;
 /// A forwarding thread.
 pub struct Forwarder {
     shared: Arc<Shared>,
+    shared_loop: OnceLock<Arc<SharedLoop>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -30,7 +30,7 @@ impl Forwarder {
     /// Starts the forwarding thread and `io_threads` I/O threads. `seed` must be unpredictable.
     pub fn start(settings: Settings, seed: u64, io_threads: usize) -> io::Result<Self> {
         let shared = Arc::new(Shared::new()?);
-        let mut event_loop = EventLoop::new(Engine::new(settings, seed), Arc::clone(&shared), io_threads)?;
+        let event_loop = EventLoop::new(Engine::new(settings, seed), Arc::clone(&shared), io_threads)?;
         let thread =
             std::thread::Builder::new().name("nf-forward".into()).stack_size(STACK_BYTES).spawn(move || {
                 crate::sys::request_short_time_slice();
@@ -39,7 +39,7 @@ impl Forwarder {
                     std::process::abort();
                 }
             })?;
-        Ok(Self { shared, thread: Some(thread) })
+        Ok(Self { shared, shared_loop: OnceLock::new(), thread: Some(thread) })
     }
 
     /// Allocates a client ID for a connection that the control plane accepts itself.
@@ -52,9 +52,13 @@ impl Forwarder {
         self.shared.skip_cids(count);
     }
 
-    /// Returns the handle with which another thread wakes this one.
-    pub fn waker(&self) -> Arc<Waker> {
-        Arc::clone(&self.shared.wake_thread)
+    /// Lets one other thread take turns at running the event loop.
+    pub fn share_loop(&self) -> io::Result<Arc<SharedLoop>> {
+        if let Some(shared_loop) = self.shared_loop.get() {
+            return Ok(Arc::clone(shared_loop));
+        }
+        let shared_loop = self.call(EventLoop::share).map_err(|_| io::Error::other("the engine has stopped"))??;
+        Ok(Arc::clone(self.shared_loop.get_or_init(|| shared_loop)))
     }
 
     /// Returns a descriptor that is readable while events are pending.
@@ -115,6 +119,9 @@ impl Forwarder {
         self.shared.hold_commands(false);
         self.shared.stop.store(true, Ordering::Release);
         self.shared.wake_thread.wake();
+        if let Some(shared_loop) = self.shared_loop.get() {
+            shared_loop.wake_forwarding_thread();
+        }
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -17,8 +17,8 @@ pub mod sys;
 pub mod tls;
 mod transport;
 
-pub use event_loop::{EventLoop, StreamExchange};
-pub use forwarder::{Forwarder, StoppedError};
+pub use event_loop::{EventLoop, SharedLoop, StreamExchange, Watch};
+pub use forwarder::{Forwarder, StoppedError, STACK_BYTES};
 pub use net::listener::ListenerConfig;
 pub use transport::layers::Layers;
 pub use transport::s2::S2Session;

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use natsfleet_core::connections::LinkActivity;
 use rustix::buffer::spare_capacity;
@@ -42,6 +43,8 @@ pub struct Poll {
 
 // SAFETY: the events hold only tokens, never pointers.
 unsafe impl Send for Poll {}
+// SAFETY: only `wait` touches the events, and it has exclusive access.
+unsafe impl Sync for Poll {}
 
 /// A readiness event.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +108,12 @@ impl Poll {
     }
 }
 
+impl AsFd for Poll {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
 /// An eventfd that wakes a polling thread.
 pub struct Waker(OwnedFd);
 
@@ -127,6 +136,22 @@ impl Waker {
     /// Clears the signal, if it is set.
     pub fn reset(&self) {
         _ = rustix::io::read(&self.0, &mut [0u8; 8]);
+    }
+
+    /// Waits for the signal and clears it, unless the timeout ends or `other` becomes readable first. Returns true if
+    /// `other` is readable.
+    pub fn wait_or(&self, other: Option<BorrowedFd<'_>>, timeout: Option<Duration>) -> bool {
+        let own = self.0.as_fd();
+        let mut entries = [own, other.unwrap_or(own)].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        match poll(&mut entries, timeout.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => panic!("ppoll: {error}"),
+        }
+        if !entries[0].revents().is_empty() {
+            self.reset();
+        }
+        other.is_some() && !entries[1].revents().is_empty()
     }
 }
 

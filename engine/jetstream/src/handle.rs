@@ -6,7 +6,7 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use natsfleet_driver::Forwarder;
+use natsfleet_driver::{Forwarder, STACK_BYTES};
 use natsfleet_streams::api::{Command, Query};
 use natsfleet_streams::raft::PeerId;
 
@@ -35,7 +35,7 @@ pub struct Streams {
 impl Streams {
     /// Opens the WAL, starts the worker thread and attaches it to `forwarder`.
     pub fn start(forwarder: &Forwarder, node: &NodeConfig) -> io::Result<Self> {
-        let exchange = Arc::new(Exchange::new(forwarder.waker(), node.pending_max.0, node.pending_max.1));
+        let exchange = Arc::new(Exchange::new(forwarder.share_loop()?, node.pending_max.0, node.pending_max.1)?);
         let events = Arc::new(EventQueue::new()?);
         let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
         let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
@@ -43,12 +43,13 @@ impl Streams {
         let (api_counts, led_usage, stall_gauge) = (worker.api_counts(), worker.led_usage(), worker.stall_gauge());
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
-        let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
-            // Abort on panic rather than serve from inconsistent state.
-            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
-                std::process::abort();
-            }
-        })?;
+        let thread =
+            std::thread::Builder::new().name("nf-streams".into()).stack_size(STACK_BYTES).spawn(move || {
+                // Abort on panic rather than serve from inconsistent state.
+                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
+                    std::process::abort();
+                }
+            })?;
         Ok(Self {
             exchange,
             events,

@@ -10,6 +10,7 @@ mod flush;
 mod rate_limits;
 mod read_ahead;
 pub(crate) mod shared;
+mod sharing;
 mod spin;
 mod stream_exchange;
 mod throttle;
@@ -17,7 +18,7 @@ mod throttle;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,6 +35,7 @@ use self::backpressure::Backpressure;
 use self::flush::Offload;
 use self::read_ahead::CompletedRead;
 use self::shared::Shared;
+pub use self::sharing::{SharedLoop, Watch};
 use self::spin::SpinPolicy;
 pub use self::stream_exchange::StreamExchange;
 use crate::allocator;
@@ -62,6 +64,8 @@ pub struct EventLoop {
     engine: Engine,
     shared: Arc<Shared>,
     poll: Poll,
+    /// The result of the last poll.
+    ready: Vec<Readiness>,
     sockets: Vec<Option<Socket>>,
     listeners: Vec<Listener>,
     accept_paused_until: Option<u64>,
@@ -83,6 +87,8 @@ pub struct EventLoop {
     timers: BinaryHeap<Reverse<(u64, u32, u64)>>,
     /// Queues to and from the stream worker, if this process has one.
     streams: Option<Arc<dyn StreamExchange>>,
+    /// Set by `share`, until the forwarding thread has moved the loop there.
+    sharing: Option<Arc<SharedLoop>>,
     start: Instant,
     now_ns: u64,
 }
@@ -96,6 +102,7 @@ impl EventLoop {
             engine,
             shared,
             poll,
+            ready: Vec::with_capacity(BATCH),
             sockets: Vec::new(),
             listeners: Vec::new(),
             accept_paused_until: None,
@@ -113,6 +120,7 @@ impl EventLoop {
             busy: Vec::new(),
             timers: BinaryHeap::new(),
             streams: None,
+            sharing: None,
             start: Instant::now(),
             now_ns: 1,
         })
@@ -137,51 +145,81 @@ impl EventLoop {
     }
 
     /// Runs until the stop flag is set.
-    pub(crate) fn run(&mut self) {
-        let mut ready = Vec::with_capacity(BATCH);
+    pub(crate) fn run(mut self) {
         let mut spin = SpinPolicy::default();
         allocator::enable_cache(CACHED_BYTES_MAX);
         while !self.shared.stop.load(Ordering::Acquire) {
+            if let Some(shared_loop) = self.sharing.take() {
+                return shared_loop.stand_by(self);
+            }
             self.poll_completions();
             let from_ns = self.elapsed_ns();
             let polls = spin.should_spin(from_ns) || !self.offload.may_sleep();
-            let timeout = if polls { Some(0) } else { self.sleep_ns() };
-            if let Err(error) = self.poll.wait(timeout, &mut ready) {
-                panic!("epoll_wait: {error}");
-            }
-            self.read_clock();
-            if ready.is_empty() {
-                if polls {
-                    if self.offload.pool.waiting() == 0 {
-                        // The peer that we are waiting for may need this CPU.
-                        std::thread::yield_now();
-                        self.read_clock();
-                    }
-                    spin.on_empty_poll(self.now_ns - from_ns, self.now_ns);
-                }
-                self.run_queued_jobs(0);
-            } else {
+            self.wait(if polls { Some(0) } else { self.sleep_ns() });
+            if !self.ready.is_empty() {
                 spin.on_work(self.now_ns);
-            }
-            for (at, event) in ready.iter().enumerate() {
-                let next = ready.get(at + 1);
-                self.offload.others_ready = next.is_some();
-                if let Some(next) = next {
-                    self.read_ahead(*next);
+            } else if polls {
+                if self.offload.pool.waiting() == 0 {
+                    // The peer that we are waiting for may need this CPU.
+                    std::thread::yield_now();
+                    self.read_clock();
                 }
-                self.serve(*event);
+                spin.on_empty_poll(self.now_ns - from_ns, self.now_ns);
             }
-            self.offload.others_ready = false;
-            self.serve_busy();
-            self.run_commands();
-            self.run_timers();
-            self.release_throttled();
-            self.serve_streams();
-            if self.engine.has_dirty() {
-                self.flush_all(Input::NONE);
-            }
-            self.report_events();
+            self.serve_ready();
+            self.finish_turn();
         }
+    }
+
+    /// Lets a stream worker take turns at running this loop.
+    pub(crate) fn share(&mut self) -> io::Result<Arc<SharedLoop>> {
+        let shared_loop = SharedLoop::new(Arc::clone(&self.shared), self.poll.as_fd().try_clone_to_owned()?)?;
+        Ok(Arc::clone(self.sharing.insert(Arc::new(shared_loop))))
+    }
+
+    /// Runs one iteration without waiting.
+    fn run_ready(&mut self) {
+        self.poll_completions();
+        self.wait(Some(0));
+        self.serve_ready();
+        self.finish_turn();
+    }
+
+    fn wait(&mut self, timeout_ns: Option<u64>) {
+        if let Err(error) = self.poll.wait(timeout_ns, &mut self.ready) {
+            panic!("epoll_wait: {error}");
+        }
+        self.read_clock();
+    }
+
+    fn serve_ready(&mut self) {
+        let ready = std::mem::take(&mut self.ready);
+        if ready.is_empty() {
+            self.run_queued_jobs(0);
+        }
+        for (at, event) in ready.iter().enumerate() {
+            let next = ready.get(at + 1);
+            self.offload.others_ready = next.is_some();
+            if let Some(next) = next {
+                self.read_ahead(*next);
+            }
+            self.serve(*event);
+        }
+        self.ready = ready;
+        self.offload.others_ready = false;
+        self.serve_busy();
+    }
+
+    /// Does the work of an iteration that does not come from a socket.
+    fn finish_turn(&mut self) {
+        self.run_commands();
+        self.run_timers();
+        self.release_throttled();
+        self.serve_streams();
+        if self.engine.has_dirty() {
+            self.flush_all(Input::NONE);
+        }
+        self.report_events();
     }
 
     /// Publishes events to the control plane. The wake-up is delayed for batching unless an event is urgent.
@@ -198,12 +236,16 @@ impl EventLoop {
         }
     }
 
-    fn sleep_ns(&self) -> Option<u64> {
+    /// Returns when the loop has work even if no socket becomes ready.
+    fn due_ns(&self) -> Option<u64> {
         let own = self.timers.peek().map(|Reverse((due, _, _))| *due);
-        let core = self.engine.next_due_ns();
+        let jobs = (!self.offload.may_sleep()).then_some(self.now_ns);
+        [own, jobs, self.engine.next_due_ns(), self.accept_paused_until, self.report_due].into_iter().flatten().min()
+    }
+
+    fn sleep_ns(&self) -> Option<u64> {
         let release = allocator::release_unused().map(|delay| self.now_ns + delay.as_nanos() as u64);
-        let due = [own, core, release, self.accept_paused_until, self.report_due].into_iter().flatten().min()?;
-        Some(due.saturating_sub(self.now_ns))
+        Some(self.due_ns().into_iter().chain(release).min()?.saturating_sub(self.now_ns))
     }
 
     fn run_commands(&mut self) {

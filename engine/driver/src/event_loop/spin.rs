@@ -2,13 +2,17 @@
 //!
 //! Spinning saves a sleep and a wake-up per request, but only on an uncontended CPU. Under contention it uses up the
 //! thread's time slice, and the thread then waits longer than a sleep would take. Spinning therefore backs off whenever
-//! the thread detects that it was preempted.
+//! the thread detects that it was preempted. It also stops while it finds no work, as when each request waits for a disk.
 
 /// Minimum and maximum spin time after work.
 const SPIN_NS: u64 = 20_000;
 const SPIN_MAX_NS: u64 = 80_000;
 /// Longest arrival interval worth spinning through: about the cost of a sleep and a wake-up.
 const SPIN_INTERVAL_NS: u64 = 60_000;
+/// After this many spins in a row have ended without work, only one in `RETRY_INTERVAL` is tried. The interval is
+/// odd, so that the tries fall on requests and responses in turn.
+const MISSES_MAX: u32 = 4;
+const RETRY_INTERVAL: u32 = 33;
 /// An empty poll that took this long was preempted.
 const PREEMPTED_NS: u64 = 150_000;
 /// Bounds of the exponential backoff. It resets after `BACKOFF_MAX_NS` without preemption.
@@ -23,11 +27,21 @@ pub(super) struct SpinPolicy {
     interval_ns: u64,
     backoff_until_ns: u64,
     backoff_ns: u64,
+    /// The thread has found nothing to do since the last work.
+    has_polled: bool,
+    /// Arrivals since a spin last ended with work.
+    misses: u32,
 }
 
 impl SpinPolicy {
     /// Records that work arrived.
     pub(super) fn on_work(&mut self, now_ns: u64) {
+        if !self.should_spin(now_ns) {
+            self.misses = self.misses.wrapping_add(1);
+        } else if self.has_polled {
+            self.misses = 0;
+        }
+        self.has_polled = false;
         let interval = now_ns.saturating_sub(self.last_ns).min(SPIN_INTERVAL_NS * 8);
         self.interval_ns = (self.interval_ns * 7 + interval) / 8;
         self.last_ns = now_ns;
@@ -36,11 +50,13 @@ impl SpinPolicy {
         } else {
             SPIN_NS
         };
-        self.until_ns = now_ns + spin;
+        let is_promising = self.misses < MISSES_MAX || self.misses.is_multiple_of(RETRY_INTERVAL);
+        self.until_ns = now_ns + if is_promising { spin } else { 0 };
     }
 
     /// Records an empty poll and backs off if it was preempted.
     pub(super) fn on_empty_poll(&mut self, duration_ns: u64, now_ns: u64) {
+        self.has_polled = true;
         if duration_ns < PREEMPTED_NS {
             return;
         }
@@ -73,8 +89,33 @@ mod tests {
     #[test]
     fn steady_work_extends_spin() {
         let mut policy = SpinPolicy::default();
-        let now = (1..200).map(|at| SECOND + at * 50_000).inspect(|&now| policy.on_work(now)).last().unwrap_or(0);
-        assert!(policy.should_spin(now + SPIN_MAX_NS - 1));
+        let now = (1..200).map(|at| SECOND + at * 50_000).inspect(|&now| poll_until(&mut policy, now)).last();
+        assert!(policy.should_spin(now.unwrap() + SPIN_MAX_NS - 1));
+    }
+
+    /// Polls if the policy says so, until work arrives at `now_ns`.
+    fn poll_until(policy: &mut SpinPolicy, now_ns: u64) {
+        if policy.should_spin(policy.last_ns) {
+            policy.on_empty_poll(1, policy.last_ns);
+        }
+        policy.on_work(now_ns);
+    }
+
+    #[test]
+    fn spins_rarely_while_work_comes_too_late() {
+        let mut policy = SpinPolicy::default();
+        let mut now = SECOND;
+        let mut count_spins = |interval_ns: u64| {
+            let spins = (0..100).filter(|_| {
+                now += interval_ns;
+                poll_until(&mut policy, now);
+                policy.should_spin(now)
+            });
+            spins.count()
+        };
+        assert_eq!(count_spins(SPIN_NS * 10), 6);
+        count_spins(SPIN_NS / 2);
+        assert_eq!(count_spins(SPIN_NS / 2), 100);
     }
 
     #[test]

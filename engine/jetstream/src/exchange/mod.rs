@@ -3,13 +3,14 @@
 pub(crate) mod events;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use natsfleet_core::role_link::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
 use natsfleet_driver::sys::{lock, Waker};
-use natsfleet_driver::StreamExchange;
+use natsfleet_driver::{SharedLoop, StreamExchange};
 use natsfleet_streams::api::{Command, Query};
 
 use crate::interface::Operation;
@@ -25,6 +26,8 @@ const MINOR_BYTES: usize = 64 << 10;
 const OUTGOING_BYTES_MAX: usize = 64 << 20;
 /// With more output than this waiting for the forwarding thread, large answers to direct gets wait.
 const OUTGOING_BACKLOG_BYTES: usize = 4 << 20;
+/// The worker sends this much output itself. Larger output is worth a wake-up of the forwarding thread.
+const INLINE_OUTPUT_BYTES: usize = 32 << 10;
 /// Maximum count and size of pooled buffers.
 const SPARES_MAX: usize = 4;
 const SPARE_BYTES_MAX: usize = 8 << 20;
@@ -48,6 +51,8 @@ pub(crate) struct Inbox {
     pub(crate) stop: bool,
     /// A background write has ended.
     is_woken: bool,
+    /// The worker sleeps, so new input must wake it.
+    is_awaited: bool,
 }
 
 /// The messages that count as waiting for the WAL, beyond those in the inbox.
@@ -70,9 +75,9 @@ impl Inbox {
 pub(crate) struct Exchange {
     /// Limit on the incoming backlog. Publishes are rejected before it is reached.
     pending_max: Capacity,
-    forwarder: Arc<Waker>,
+    event_loop: Arc<SharedLoop>,
     inbox: Mutex<Inbox>,
-    arrived: Condvar,
+    arrived: Waker,
     backlog: Mutex<Backlog>,
     pending_bytes: AtomicUsize,
     pending_publishes: AtomicUsize,
@@ -90,13 +95,13 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// Creates an exchange with optional limits on the size and number of pending publishes.
-    pub(crate) fn new(forwarder: Arc<Waker>, bytes: Option<usize>, publishes: Option<usize>) -> Self {
+    pub(crate) fn new(event_loop: Arc<SharedLoop>, bytes: Option<usize>, publishes: Option<usize>) -> io::Result<Self> {
         let bytes = bytes.unwrap_or(PUBLISHES_BYTES_MAX).saturating_add(PACKET_RESERVE_BYTES);
-        Self {
+        Ok(Self {
             pending_max: Capacity { bytes, publishes: publishes.unwrap_or(usize::MAX) },
-            forwarder,
+            event_loop,
             inbox: Mutex::default(),
-            arrived: Condvar::new(),
+            arrived: Waker::new()?,
             backlog: Mutex::default(),
             pending_bytes: AtomicUsize::new(0),
             pending_publishes: AtomicUsize::new(0),
@@ -107,20 +112,29 @@ impl Exchange {
             congested: AtomicBool::new(false),
             link_bytes: AtomicUsize::new(0),
             spares: Mutex::default(),
-        }
+        })
     }
 
     pub(crate) fn wake_forwarder(&self) {
-        self.forwarder.wake();
+        self.event_loop.wake_forwarding_thread();
+    }
+
+    /// Has the queued output sent to the router. Call when `push_outgoing` returns true.
+    pub(crate) fn send_outgoing(&self) {
+        if self.outgoing_bytes.load(Ordering::Acquire) <= INLINE_OUTPUT_BYTES {
+            self.event_loop.send_output();
+        } else {
+            self.wake_forwarder();
+        }
     }
 
     fn put(&self, add: impl FnOnce(&mut Inbox)) {
         let mut inbox = lock(&self.inbox);
-        let was_empty = inbox.is_empty();
         add(&mut inbox);
+        let is_awaited = std::mem::take(&mut inbox.is_awaited);
         drop(inbox);
-        if was_empty {
-            self.arrived.notify_one();
+        if is_awaited {
+            self.arrived.wake();
         }
     }
 
@@ -154,22 +168,33 @@ impl Exchange {
     /// Takes all pending input, waiting up to `timeout` if there is none. It counts towards the backlog until
     /// `release_taken`.
     pub(crate) fn take(&self, timeout: Option<Duration>) -> Inbox {
-        let mut inbox = lock(&self.inbox);
-        if inbox.is_empty() && timeout != Some(Duration::ZERO) {
-            let poisoned = std::sync::PoisonError::into_inner;
-            inbox = match timeout {
-                None => self.arrived.wait(inbox).unwrap_or_else(poisoned),
-                Some(timeout) => {
-                    self.arrived.wait_timeout(inbox, timeout).map_or_else(|error| error.into_inner().0, |woken| woken.0)
-                }
-            };
+        if timeout != Some(Duration::ZERO) && lock(&self.inbox).is_empty() {
+            self.wait_for_input(timeout.and_then(|timeout| Instant::now().checked_add(timeout)));
         }
-        let taken = std::mem::take(&mut *inbox);
-        drop(inbox);
+        let taken = std::mem::take(&mut *lock(&self.inbox));
         let mut backlog = lock(&self.backlog);
         backlog.taken_bytes += taken.intake.iter().map(Vec::len).sum::<usize>();
         backlog.taken_publishes += taken.publishes;
         taken
+    }
+
+    /// Runs the event loop on this thread until the worker has input.
+    fn wait_for_input(&self, deadline: Option<Instant>) {
+        let watch = self.event_loop.watch();
+        loop {
+            let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let mut inbox = lock(&self.inbox);
+            if !inbox.is_empty() || timeout == Some(Duration::ZERO) {
+                return;
+            }
+            inbox.is_awaited = true;
+            drop(inbox);
+            let has_work = watch.wait(&self.arrived, timeout);
+            lock(&self.inbox).is_awaited = false;
+            if has_work {
+                watch.run_ready();
+            }
+        }
     }
 
     /// Removes the taken input from the backlog, so that publishers can fill the next batch while this one is written.
@@ -182,7 +207,7 @@ impl Exchange {
         }
     }
 
-    /// Queues messages for the forwarding thread. Returns true if it must be woken.
+    /// Queues messages for the event loop. Returns true if it does not know of any yet.
     pub(crate) fn push_outgoing(&self, messages: Vec<u8>) -> bool {
         let bytes = messages.len();
         lock(&self.outgoing).push(messages);
@@ -284,6 +309,15 @@ impl StreamExchange for Exchange {
 }
 
 #[cfg(test)]
+impl Exchange {
+    /// Creates an exchange whose event loop has stopped, so that a test can play its part.
+    pub(crate) fn detached() -> Self {
+        let forwarder = natsfleet_driver::Forwarder::start(Default::default(), 1, 0).unwrap();
+        Self::new(forwarder.share_loop().unwrap(), None, None).unwrap()
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use natsfleet_core::role_link::stream_input::Record;
 
@@ -291,7 +325,7 @@ mod tests {
 
     #[test]
     fn taken_messages_throttle_their_stream_until_they_are_written() {
-        let exchange = Exchange::new(Arc::new(Waker::new().unwrap()), None, None);
+        let exchange = Exchange::detached();
         let (mut message, capacity) = (Vec::new(), exchange.capacity());
         Record { tag: 4 << KIND_BITS, subject: b"a", reply: b"", headers: b"", payload: &vec![0; 1 << 20] }
             .push(&mut message);

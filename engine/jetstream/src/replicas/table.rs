@@ -549,10 +549,12 @@ impl Replicas {
         if !self.effects.outgoing.is_empty() {
             self.earlier_output.push(std::mem::replace(&mut self.effects.outgoing, exchange.take_buffer()));
         }
+        let mut must_send = false;
         for messages in self.earlier_output.drain(..).filter(|messages| !messages.is_empty()) {
-            if exchange.push_outgoing(messages) {
-                exchange.wake_forwarder();
-            }
+            must_send |= exchange.push_outgoing(messages);
+        }
+        if must_send {
+            exchange.send_outgoing();
         }
         self.measure_output(exchange);
         if std::mem::take(&mut self.effects.awaits_queue) {

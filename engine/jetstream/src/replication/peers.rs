@@ -52,7 +52,7 @@ impl Peers {
             effects.outgoing.reserve(FRAMING_BYTES + subject.len() + packet.len());
             effects.send(self.address, subject.as_bytes(), b"", b"", &packet);
             if exchange.push_outgoing(effects.outgoing) {
-                exchange.wake_forwarder();
+                exchange.send_outgoing();
             }
         }
     }

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use natsfleet_core::role_link::stream_input::{Record, KIND_BITS, PACKET};
 use natsfleet_core::role_link::stream_output::decode_messages;
-use natsfleet_driver::sys::Waker;
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Query, QueryReply, StreamSetup};
 use natsfleet_streams::entry::EntryBuilder;
@@ -75,7 +74,7 @@ struct Cluster {
 }
 
 fn new_exchange() -> Arc<Exchange> {
-    Arc::new(Exchange::new(Arc::new(Waker::new().unwrap()), None, None))
+    Arc::new(Exchange::detached())
 }
 
 impl StreamWorker {
