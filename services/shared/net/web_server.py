@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -92,6 +93,11 @@ class WebServer(uvicorn.Server):
             for listener in sockets or ():
                 self._spawn(self._accept_loop(listener))
         self._on_start()
+
+    async def main_loop(self) -> None:
+        """Keep the `Date` header current until cancelled. uvicorn would wake ten times as often, to check for signals."""
+        while not await self.on_tick(0):
+            await asyncio.sleep(1 - time.time() % 1)
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
