@@ -269,11 +269,9 @@ class JetStreamService:
         engine = self._core.resources.engine
         while True:
             await trio.lowlevel.wait_readable(engine.events_fd)
-            while events := engine.events(at_most=EVENTS_MAX):
-                for event in events:
-                    self._handle_event(event, nursery)
-                self._node.after_events(dropped=engine.dropped_events())
-                await trio.lowlevel.checkpoint()
+            for event in engine.events(at_most=EVENTS_MAX):
+                self._handle_event(event, nursery)
+            self._node.after_events(dropped=engine.dropped_events())
 
     def _handle_event(self, event: Event, nursery: trio.Nursery) -> None:
         match event:

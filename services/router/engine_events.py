@@ -136,8 +136,7 @@ class EventDispatcher:
         """Dispatch engine events until cancelled."""
         while True:
             await trio.lowlevel.wait_readable(self._engine.events_fd)
-            while self.dispatch_pending():
-                await trio.lowlevel.checkpoint()
+            self.dispatch_pending()
             self._report_drops()
 
     def dispatch_pending(self) -> bool:

@@ -45,6 +45,7 @@ from services.shared.engine.stream_events import (
     StreamNotified,
     WalStatusChanged,
 )
+from services.shared.net.replies import PendingRequests
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.go_json.encoding import to_json
@@ -73,16 +74,6 @@ class WorkerListener(Protocol):
         """Handle an incident on a local replica."""
 
 
-class _Waiter:
-    """A future for one response."""
-
-    __slots__ = ("done", "outcome")
-
-    def __init__(self) -> None:
-        self.done = trio.Event()
-        self.outcome: object = None
-
-
 class WorkerClient:
     """Implements `StreamStore` on top of the stream worker. `defer` submits the commands of one turn together."""
 
@@ -109,7 +100,7 @@ class WorkerClient:
         self.incarnation = random.getrandbits(53)
         """Random ID of this run of the process."""
         self._request_ids = itertools.count(1)
-        self._pending: dict[int, _Waiter] = {}
+        self._pending = PendingRequests[object]()
         self.failure = ""
         """The current WAL write error, or an empty string."""
 
@@ -117,19 +108,17 @@ class WorkerClient:
         """Dispatch worker events until cancelled. `notify` receives each notification with its group."""
         while True:
             await trio.lowlevel.wait_readable(self._worker.events_fd)
-            while events := self._worker.events(at_most=EVENTS_MAX):
-                for event in events:
-                    self._handle_event(event, listener, notify)
-                await trio.lowlevel.checkpoint()
+            for event in self._worker.events(at_most=EVENTS_MAX):
+                self._handle_event(event, listener, notify)
 
     def _handle_event(
         self, event: StreamEvent, listener: WorkerListener, notify: Callable[[int, Notification], None]
     ) -> None:
         match event:
             case RequestCompleted(request_id, reply):
-                self._resolve(request_id, reply)
+                self._pending.deliver(request_id, reply)
             case RequestFailed(request_id, error):
-                self._resolve(request_id, ApiError(error.err_code, error.description, code=error.code))
+                self._pending.deliver(request_id, ApiError(error.err_code, error.description, code=error.code))
             case StreamNotified(group, notification):
                 with Boundary(self._log, "a stream notification"):
                     notify(group, notification)
@@ -138,7 +127,7 @@ class WorkerClient:
                 proposer = entry.pop("by", [0, 0])
                 outcome = listener.on_meta_entry(index, decode_entry(entry))
                 if proposer[0] == self.incarnation:
-                    self._resolve(proposer[1], outcome)
+                    self._pending.deliver(proposer[1], outcome)
             case MetaSnapshotReceived(index, state):
                 listener.on_meta_snapshot(index, state.decode())
             case RoleChanged(group, role, leader, term):
@@ -158,29 +147,24 @@ class WorkerClient:
             case _:
                 assert_never(event)
 
-    def _resolve(self, request_id: int, outcome: object) -> None:
-        if (waiter := self._pending.pop(request_id, None)) is not None:
-            waiter.outcome = outcome
-            waiter.done.set()
-
     async def _request(self, send: Callable[[int], None], *, is_deferred: bool = False) -> object:
         request_id = next(self._request_ids)
-        waiter = self._pending[request_id] = _Waiter()
 
         def submit() -> None:
             try:
                 send(request_id)
             except (ValueError, OverflowError) as error:  # The engine's types cannot hold one of the values.
-                self._resolve(request_id, invalid_json(str(error)))
+                self._pending.deliver(request_id, invalid_json(str(error)))
 
-        if is_deferred:
-            self._defer(submit)
-        else:
-            submit()
-        await waiter.done.wait()
-        if isinstance(waiter.outcome, ApiError):
-            raise waiter.outcome
-        return waiter.outcome
+        with self._pending.expect(request_id) as outcomes:
+            if is_deferred:
+                self._defer(submit)
+            else:
+                submit()
+            outcome = await outcomes.next()
+        if isinstance(outcome, ApiError):
+            raise outcome
+        return outcome
 
     async def propose(self, entry: MetaEntry) -> AssignmentChange | None:
         """Propose a meta entry and return the result of applying it.

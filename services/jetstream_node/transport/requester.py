@@ -63,11 +63,13 @@ class Requester:
         Stop early on timeout, or when `expect_more` returns false.
         """
         responses: list[bytes] = []
-        with self._send(account, subject, headers, body, inbox_prefix) as replies, trio.move_on_after(timeout_s):
-            while len(responses) < count:
-                with trio.move_on_after(LIVENESS_CHECK_S) as scope:
-                    responses.append((await replies.next()).payload)
-                if scope.cancelled_caught and not expect_more(responses):
+        deadline = trio.current_time() + timeout_s
+        with self._send(account, subject, headers, body, inbox_prefix) as replies:
+            while True:
+                with trio.move_on_at(min(deadline, trio.current_time() + LIVENESS_CHECK_S)):
+                    while len(responses) < count:
+                        responses.append((await replies.next()).payload)
+                if len(responses) >= count or trio.current_time() >= deadline or not expect_more(responses):
                     break
         return responses
 

@@ -55,6 +55,8 @@ class AccountCounts:
 
     def take_changes(self) -> dict[str, Count]:
         """Return the current counts of the accounts that changed since the last call."""
+        if not self._changed:
+            return {}
         changed, self._changed = self._changed, set()
         return {account: self[account] for account in changed}
 

@@ -105,7 +105,11 @@ class Client:
     ) -> list[Delivery]:
         """Repeat a request until its responses are final. Raise StoreError after `js_api_timeout`."""
         asked_at = trio.current_time()
-        async with self._slots:
+        try:
+            self._slots.acquire_nowait()  # `acquire` would yield to the event loop even if a slot is free
+        except trio.WouldBlock:
+            await self._slots.acquire()
+        try:
             # Waiting for a slot counts towards the timeout only while JetStream answers no request at all.
             deadline = max(asked_at, self._answered_at) + self.settings.timeout_ns / 1e9
             attempt_s = ATTEMPT_S
@@ -117,6 +121,8 @@ class Client:
                     return found
                 await trio.sleep(RETRY_PAUSE_S)
                 attempt_s *= 2
+        finally:
+            self._slots.release()
         raise StoreError(f"JetStream did not respond to {subject}")
 
     async def call(self, subject: str, payload: bytes, kind: type[_Response], *, headers: bytes = b"") -> _Response:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
-from typing import Generic, TypeVar
+from collections import deque
+from collections.abc import Callable, Hashable
+from typing import Generic, Self, TypeVar
 
 import trio
 
@@ -13,19 +12,42 @@ Reply = TypeVar("Reply")
 
 
 class Replies(Generic[Reply]):
-    """The replies to one request, in the order of their arrival."""
+    """The replies to one request, in the order of their arrival. They are kept while its `with` block runs.
 
-    __slots__ = ("_receiver",)
+    One task at a time may wait. That makes this several times cheaper than a memory channel.
+    """
 
-    def __init__(self, receiver: trio.MemoryReceiveChannel[Reply]) -> None:
-        self._receiver = receiver
+    __slots__ = ("_arrived", "_key", "_pending", "_task")
+
+    def __init__(self, pending: dict[Hashable, Self], key: Hashable) -> None:
+        self._pending = pending
+        self._key = key
+        self._arrived: deque[Reply] = deque()
+        self._task: trio.lowlevel.Task | None = None
+
+    def __enter__(self) -> Self:
+        self._pending[self._key] = self
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        del self._pending[self._key]
+
+    def add(self, reply: Reply) -> None:
+        self._arrived.append(reply)
+        if (task := self._task) is not None:
+            self._task = None
+            trio.lowlevel.reschedule(task)
 
     async def next(self) -> Reply:
         """Wait for a reply. One that has arrived is returned even if the caller's deadline has passed."""
-        try:
-            return self._receiver.receive_nowait()
-        except trio.WouldBlock:
-            return await self._receiver.receive()
+        if not self._arrived:
+            self._task = trio.lowlevel.current_task()
+            await trio.lowlevel.wait_task_rescheduled(self._abort)
+        return self._arrived.popleft()
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._task = None
+        return trio.lowlevel.Abort.SUCCEEDED
 
     async def collect(self, *, timeout_s: float, is_last: Callable[[Reply], bool] = lambda reply: True) -> list[Reply]:
         """Return the replies up to the one that `is_last`, or those that arrived before the timeout."""
@@ -39,21 +61,16 @@ class Replies(Generic[Reply]):
 class PendingRequests(Generic[Reply]):
     """The requests that await replies, by reply subject or another key."""
 
-    __slots__ = ("_senders",)
+    __slots__ = ("_by_key",)
 
     def __init__(self) -> None:
-        self._senders: dict[Hashable, trio.MemorySendChannel[Reply]] = {}
+        self._by_key: dict[Hashable, Replies[Reply]] = {}
 
-    @contextmanager
-    def expect(self, key: Hashable) -> Iterator[Replies[Reply]]:
-        """Keep the replies for `key` while the block runs."""
-        self._senders[key], receiver = trio.open_memory_channel[Reply](math.inf)
-        try:
-            yield Replies(receiver)
-        finally:
-            del self._senders[key]
+    def expect(self, key: Hashable) -> Replies[Reply]:
+        """Return a context manager that keeps the replies for `key`."""
+        return Replies(self._by_key, key)
 
     def deliver(self, key: Hashable, reply: Reply) -> None:
         """Pass a reply on, or drop it if its request has ended."""
-        if (sender := self._senders.get(key)) is not None:
-            sender.send_nowait(reply)
+        if (replies := self._by_key.get(key)) is not None:
+            replies.add(reply)
