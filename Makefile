@@ -15,7 +15,7 @@ RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -141,6 +141,9 @@ tools: $(VENV)/.deps ## Install the pinned third-party tools that the tests use
 
 bench: build ## Run all benchmarks against natsfleet and nats-server
 	bench/compare
+
+performance: build tools wheel ## Measure every figure of docs/performance.md and rewrite its tables and chart. Takes over an hour; needs root
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m bench.report
 
 lock: ## Refresh requirements.lock from what is installed in .venv
 	(echo '# Pinned run-time and test dependencies. Regenerate with: make lock'; $(BIN)/python -m pip freeze --exclude-editable) > requirements.lock

@@ -16,6 +16,7 @@ from bench.jetstream.deployment import Deployment
 from bench.jetstream.entry_point import build_parser, launches, positive
 from bench.jetstream.operations import Operation
 from bench.kit import process_table
+from bench.kit.markdown import SERVER_NAMES, format_table
 from bench.kit.prerequisites import load_generator
 
 OPERATIONS: Mapping[str, Operation] = {
@@ -27,13 +28,11 @@ _SETTLE_S = 8.0
 
 
 def measure(deployment: Deployment, *, rounds: int, seconds: float) -> dict[str, float]:
-    """Return the median CPU time of each operation in microseconds, and print what the idle cluster uses."""
+    """Return the CPU time in microseconds of an idle second, and the median of each operation."""
     deployment.create_stream("S0", "s0.>")
-    idle_cores = process_table.busy_cores(deployment.processes(), _SETTLE_S)
-    print(f"{len(deployment.servers)} nodes use {idle_cores:.1%} of a core without load")
+    costs = {"a second without load": process_table.busy_cores(deployment.processes(), _SETTLE_S) * 1e6}
     cluster = deployment.call("STREAM.INFO.S0")["cluster"]
     places = {"leader": cluster["leader"], "follower": cluster["replicas"][0]["name"]}
-    costs = {}
     for name, operation in OPERATIONS.items():
         for place, server in places.items():
             number = int(server.removeprefix("n"))
@@ -53,6 +52,7 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.nodes) < 3:
         parser.error("--nodes: the stream needs at least three")
+    rows = []
     with launches(options.server) as found:
         for launch in found:
             columns = []
@@ -60,8 +60,9 @@ def main() -> None:
                 with Deployment(launch, generator=load_generator(), replicas=3, nodes=nodes) as deployment:
                     columns.append(measure(deployment, rounds=options.rounds, seconds=options.seconds))
             for name, smallest in columns[0].items():
-                cells = "".join(f"{column[name]:8.0f} us" for column in columns)
-                print(f"{launch.label:<8}{name:<56}{cells}{columns[-1][name] / smallest:8.2f}x")
+                cells = [f"{column[name]:,.0f}" for column in columns]
+                rows.append([SERVER_NAMES[launch.label], name, *cells, f"{columns[-1][name] / smallest:.2f}x"])
+    print(format_table(["Server", "CPU time in µs", *(f"{nodes} nodes" for nodes in options.nodes), "Growth"], rows))
 
 
 if __name__ == "__main__":

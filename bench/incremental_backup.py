@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bench.comparison.topologies import HOST
 from bench.kit.api_client import ApiClient
+from bench.kit.markdown import MISSING, format_table
 from bench.kit.prerequisites import our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec, free_port
 from services.shared.client.client import connect
@@ -119,11 +120,10 @@ def kill_backup(server: Server, location: Path, *, after_bytes: int) -> None:
         raise SystemExit(f"the backup ended with {process.returncode} before it could be killed")
 
 
-def report(label: str, transfer: Transfer, total: int) -> None:
-    """Print a run's transfers as shares of the bucket's values."""
-    sides = {"from the server": transfer.from_server, "to the storage": transfer.to_storage}
-    shares = ", ".join(f"{size / 2**20:.1f} MiB ({size / total:.3%}) {side}" for side, size in sides.items())
-    print(f"{label:<16}{shares}, {transfer.seconds:.1f} s", flush=True)
+def format_row(label: str, transfer: Transfer, total: int) -> list[str]:
+    """Format a run's transfers as shares of the bucket's values."""
+    shares = (f"{size / 2**20:,.1f} MiB ({size / total:.2%})" for size in (transfer.from_server, transfer.to_storage))
+    return [label, *shares, f"{transfer.seconds:.1f} s"]
 
 
 def measure(directory: Path, *, keys: int, size: int, changed: int) -> bool:
@@ -139,18 +139,20 @@ def measure(directory: Path, *, keys: int, size: int, changed: int) -> bool:
             if (count := client.request(f"STREAM.INFO.{STREAM}")["state"]["messages"]) != keys:
                 raise server.failure(f"the bucket has {count} of {keys} keys")
         kill_backup(server, location, after_bytes=total // 2)
-        print(f"{'killed':<16}at {stored_bytes(location) / total:.1%} of {keys} keys of {size} bytes", flush=True)
-        report("resumed", back_up(server, location, port), total)
-        report("unchanged", back_up(server, location, port), total)
+        label = f"resumed after a kill at {stored_bytes(location) / total:.0%}"
+        rows = [format_row(each, back_up(server, location, port), total) for each in (label, "unchanged")]
         asyncio.run(put(server, random.Random(1).sample(range(keys), changed), size))
-        report(f"{changed / keys:.1%} changed", transfer := back_up(server, location, port), total)
+        rows.append(format_row(f"{changed / keys:.1%} changed", transfer := back_up(server, location, port), total))
         expected = asyncio.run(hash_snapshot(server))
     shutil.rmtree(storage.directory)
     with Server(launch, "tcp", storage=storage) as server:
         begin = time.monotonic()
         subprocess.run(command("restore", server, location), stdout=subprocess.DEVNULL, check=True)
         seconds, is_equal = time.monotonic() - begin, asyncio.run(hash_snapshot(server)) == expected
-    print(f"{'restored':<16}the snapshots {'are equal' if is_equal else 'DIFFER'}, {seconds:.1f} s")
+    rows.append(
+        [f"restore; the snapshots {'are equal' if is_equal else 'DIFFER'}", MISSING, MISSING, f"{seconds:.1f} s"]
+    )
+    print(format_table(["Run", "From the server", "To the storage", "Time"], rows))
     return is_equal and max(transfer.from_server, transfer.to_storage) <= TRANSFER_RATIO_MAX * changed * size
 
 

@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from bench.comparison.topologies import HOST
 from bench.kit.api_client import ApiClient
+from bench.kit.markdown import format_table
 from bench.kit.prerequisites import our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
 from bench.stream_workers import thread_seconds
@@ -130,13 +131,13 @@ def main() -> None:
             fill(server, "EVEN", keys, arguments.bytes)
             fill(server, "STUCK", keys + [STUCK] * (len(keys) // 2), arguments.bytes)
             rounds = [[measure(server, case, len(keys)) for case in CASES] for _ in range(arguments.rounds)]
+    rows = []
     for index, case in enumerate(CASES):
         rate = statistics.median(results[index].rate for results in rounds)
         ratio = statistics.median(results[index].rate / results[0].rate for results in rounds)
         cpu_ns = statistics.median(results[index].cpu_ns for results in rounds)
-        print(
-            f"{case.name:24}{rate:11,.0f} messages a second  {ratio:.2f} of plain  {cpu_ns:5.0f} ns of server CPU each"
-        )
+        rows.append([case.name, f"{rate:,.0f}", f"{ratio:.2f}x", f"{cpu_ns:,.0f} ns"])
+    print(format_table(["Key", "Messages a second", "Ratio to plain", "Server CPU per message"], rows))
 
 
 if __name__ == "__main__":

@@ -32,6 +32,7 @@ from bench.comparison.rounds import run_generator
 from bench.hostile import MEGABYTE, resident_bytes
 from bench.jetstream.disk import evict
 from bench.kit.api_client import API_PREFIX, ApiClient
+from bench.kit.markdown import SERVER_NAMES, format_columns
 from bench.kit.prerequisites import find_nats_server, load_generator, our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
 
@@ -45,7 +46,6 @@ _PROBE_PAUSE_SECONDS = 0.002
 _INFO_SAMPLES = 9
 _GET_SAMPLES = 100
 _PULLED_MAX = 100
-HEADER = f"{'server':<8}{'':<14}{'rate / start':>12}{'info':>10}{'memory':>12}{'per message':>14}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,8 +117,8 @@ def longest_publish_seconds(server: Server, is_done: threading.Event) -> float:
     return longest
 
 
-def measure_lookups(label: str, server: Server, load: Load, directory: Path) -> None:
-    """Print the latency of each kind of lookup, cold and then warm."""
+def measure_lookups(server: Server, load: Load, directory: Path) -> dict[str, str]:
+    """Return the latency of each kind of lookup, cold and then warm."""
     seqs = random.Random(1).choices(range(1, load.messages + 1), k=_GET_SAMPLES)
     with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
         state = client.request(INFO)["state"]
@@ -136,14 +136,15 @@ def measure_lookups(label: str, server: Server, load: Load, directory: Path) -> 
                 seconds = filtered_read_seconds(client, subject, load.messages // 2)
             finally:
                 is_done.set()
-        return f"one subject {seconds * 1e3:.0f} ms, while another stream waited up to {longest.result() * 1e3:.1f} ms"
+        return f"{seconds * 1e3:,.0f} ms; {longest.result() * 1e3:.1f} ms"
 
-    lookups: list[Callable[[ApiClient], str]] = [
-        lambda client: f"by sequence {median_get_seconds(client, by_seq) * 1e3:.2f} ms",
-        lambda client: f"by time {median_get_seconds(client, by_time) * 1e3:.2f} ms",
-        by_subject,
-    ]
-    for lookup in lookups:
+    lookups: dict[str, Callable[[ApiClient], str]] = {
+        "Get by sequence": lambda client: f"{median_get_seconds(client, by_seq) * 1e3:.2f} ms",
+        "Get by time": lambda client: f"{median_get_seconds(client, by_time) * 1e3:.2f} ms",
+        "One subject; longest wait of another stream": by_subject,
+    }
+    cells = {}
+    for name, lookup in lookups.items():
         # A server's own cache would otherwise keep what the previous lookups have read.
         server.stop()
         server.start(_READY_SECONDS_MAX)
@@ -151,7 +152,8 @@ def measure_lookups(label: str, server: Server, load: Load, directory: Path) -> 
         evict(directory)
         with ApiClient(server.load_port, timeout_s=_READY_SECONDS_MAX) as client:
             for phase in ("cold", "warm"):
-                print(f"{label:<8}{phase:<14}{lookup(client)}", flush=True)
+                cells[f"{name}, {phase}"] = lookup(client)
+    return cells
 
 
 def fill(server: Server, load: Load) -> float:
@@ -161,31 +163,27 @@ def fill(server: Server, load: Load) -> float:
     return float(run_generator(command, _FILL_SECONDS_MAX)["per_second"])
 
 
-def measure(label: str, command: tuple[str, ...], load: Load, directory: Path) -> None:
-    """Fill a server and restart it twice, printing a line after each step."""
+def measure(label: str, command: tuple[str, ...], load: Load, directory: Path) -> dict[str, str]:
+    """Fill a server and restart it twice. Memory is what the stream adds to the empty server."""
     launch, storage = (
         LaunchSpec(label=label, command=command, directory=directory),
         StorageSpec(directory=directory, sync="default"),
     )
     with Server(launch, "tcp", storage=storage) as server:
         baseline = resident_bytes(server)
-        rate = fill(server, load)
-        print(format_line(label, "filled", f"{rate:.0f}/s", server, load, baseline), flush=True)
-        for ending, end in (("kill", server.kill), ("stop", server.stop)):
+
+        def memory() -> str:
+            return f"{(resident_bytes(server) - baseline) // MEGABYTE:,} MiB"
+
+        cells = {"Messages stored a second": f"{fill(server, load):,.0f}", "Memory right after filling": memory()}
+        for ending, end in (("SIGKILL", server.kill), ("a clean stop", server.stop)):
             end()
             begin = time.monotonic()
             server.start(_READY_SECONDS_MAX)
-            ready = wait_complete(server, load.messages, begin)
-            print(format_line(label, f"after {ending}", f"{ready:.2f} s", server, load, baseline), flush=True)
-        measure_lookups(label, server, load, directory)
-
-
-def format_line(label: str, phase: str, result: str, server: Server, load: Load, baseline: int) -> str:
-    """Format the server's current metrics. `baseline` is its memory use without the stream."""
-    memory = resident_bytes(server) - baseline
-    info = f"{info_seconds(server) * 1e3:.1f} ms"
-    per_message = f"{memory / load.messages:.1f} bytes"
-    return f"{label:<8}{phase:<14}{result:>12}{info:>10}{memory // MEGABYTE:>8} MiB{per_message:>14}"
+            cells[f"Restart after {ending}"] = f"{wait_complete(server, load.messages, begin):.2f} s"
+            cells[f"Memory after {ending}"] = memory()
+        cells["Stream info"] = f"{info_seconds(server) * 1e3:.1f} ms"
+        return cells | measure_lookups(server, load, directory)
 
 
 def main() -> None:
@@ -200,11 +198,12 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     load = Load(messages=options.messages, subjects=options.subjects, size=options.size)
     commands = {"ours": our_command(), "theirs": (str(find_nats_server()),)}
-    print(HEADER)
+    columns = {}
     for label, command in commands.items():
         if options.server in (None, label):
             with tempfile.TemporaryDirectory(prefix="natsfleet-bench-") as directory:
-                measure(label, command, load, Path(directory))
+                columns[SERVER_NAMES[label]] = measure(label, command, load, Path(directory))
+    print(format_columns(f"{load.messages:,} messages", columns))
 
 
 if __name__ == "__main__":

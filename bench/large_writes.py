@@ -17,6 +17,7 @@ import time
 from pathlib import Path
 
 from bench.jetstream.disk import synced_bytes_per_second
+from bench.kit.markdown import format_columns
 from bench.kit.prerequisites import find_nats_cli, find_nats_server, our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
 
@@ -64,15 +65,20 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     size, commands = int(arguments.gibibytes * (1 << 30)), (our_command(), (str(find_nats_server()),))
-    for workload in ("messages", "object"):
+    columns = {}
+    for workload, title in (("messages", "`nats bench js pub async`, 64 KiB"), ("object", "`nats object put`")):
         rounds = [[measure(command, workload, size) for command in commands] for _ in range(arguments.rounds)]
         ours, theirs = (statistics.median(each[side][0] for each in rounds) for side in (0, 1))
         disk = synced_bytes_per_second(Path(tempfile.gettempdir()), size=size, runs=arguments.rounds)
-        print(
-            f"{workload:9} {ours / MEBIBYTE:.0f} MiB/s: {ours / disk:.0%} of the disk's {disk / MEBIBYTE:.0f}, and "
-            f"{ours / theirs:.2f}x nats-server's {theirs / MEBIBYTE:.0f}. "
-            f"Each byte was written {rounds[-1][0][1]:.2f} times."
-        )
+        columns[title] = {
+            "natsfleet": f"{ours / MEBIBYTE:.0f} MiB/s",
+            "nats-server": f"{theirs / MEBIBYTE:.0f} MiB/s",
+            "Ratio": f"{ours / theirs:.2f}x",
+            "The disk's synced rate": f"{disk / MEBIBYTE:.0f} MiB/s",
+            "natsfleet's share of that": f"{ours / disk:.0%}",
+            "Bytes that natsfleet wrote per byte": f"{rounds[-1][0][1]:.2f}",
+        }
+    print(format_columns("Figure", columns))
 
 
 if __name__ == "__main__":

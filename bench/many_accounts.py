@@ -25,6 +25,7 @@ from pathlib import Path
 
 from bench.comparison.rounds import RoundFailedError, run_generator
 from bench.kit.certificate import write_certificate
+from bench.kit.markdown import SERVER_NAMES, format_columns, format_figure
 from bench.kit.prerequisites import find_nats_server, load_generator, our_command
 from bench.kit.process_table import cpu_seconds, proportional_bytes
 from bench.kit.servers import LaunchSpec, Server, ServerFailedError, StorageSpec
@@ -127,16 +128,18 @@ def wait_idle(server: Server) -> None:
         time.sleep(_IDLE_INTERVAL_SECONDS)
 
 
-def format_table(figures: Mapping[str, Sequence[Figure]]) -> Iterator[str]:
-    """Yield the median of each figure by server, and the ratio if both servers ran."""
-    yield f"{'':<52}" + "".join(f"{label:>10}" for label in figures) + ("     ratio" if len(figures) == 2 else "")
+def format_table(figures: Mapping[str, Sequence[Figure]]) -> str:
+    """Format the median of each figure by server, and the ratio if both servers ran."""
+    columns: dict[str, dict[str, str]] = {SERVER_NAMES[label]: {} for label in figures}
     for name, figure in {figure.name: figure for side in figures.values() for figure in side}.items():
         medians = [statistics.median(item.value for item in side if item.name == name) for side in figures.values()]
-        line = f"{name:<52}" + "".join(f"{median:>10.2f}" for median in medians)
+        for label, median in zip(figures, medians, strict=True):
+            columns[SERVER_NAMES[label]][name] = format_figure(median)
         if len(medians) == 2 and all(medians):
             ours, theirs = medians
-            line += f"{theirs / ours:>9.2f}x as fast" if figure.is_rate else f"{ours / theirs:>9.2f}x"
-        yield line
+            ratio = f"{theirs / ours:.2f}x as fast" if figure.is_rate else f"{ours / theirs:.2f}x"
+            columns.setdefault("Ratio", {})[name] = ratio
+    return format_columns("Figure", columns)
 
 
 def run(options: argparse.Namespace, directory: Path) -> Mapping[str, Sequence[Figure]]:
@@ -183,7 +186,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with tempfile.TemporaryDirectory(prefix="natsfleet-bench-") as directory:
         try:
-            print("\n".join(format_table(run(options, Path(directory)))))
+            print(format_table(run(options, Path(directory))))
         except ServerFailedError as error:
             sys.exit(str(error))
 

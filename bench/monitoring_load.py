@@ -26,6 +26,7 @@ import trio
 
 from bench.comparison.topologies import HOST
 from bench.kit.api_client import ApiClient
+from bench.kit.markdown import SERVER_NAMES, format_columns
 from bench.kit.prerequisites import find_nats_server, our_command
 from bench.kit.servers import LaunchSpec, Server, free_port
 from tests.kit.browser import browser
@@ -152,15 +153,17 @@ def create_streams(server: Server, count: int) -> None:
             client.request_until_accepted(f"CONSUMER.CREATE.{name}.C", json.dumps(consumer))
 
 
-async def time_pages(port: int) -> None:
-    """Print how long each page takes from the navigation until it is drawn, after the monitor's cache has expired."""
+async def time_pages(port: int) -> list[float]:
+    """Return each page's milliseconds from the navigation until it is drawn, after the monitor's cache has expired."""
+    times_ms = []
     with tempfile.TemporaryDirectory() as profile:
         async with browser(Path(profile)) as page:
             for query in _PAGES:
                 await trio.sleep(1.5)
                 await page.open(f"http://{HOST}:{port}/ui?page={query}")
                 await page.wait_until("document.querySelector('section')")
-                print(f"{query:52} {await page.evaluate('performance.now()'):.0f} ms")
+                times_ms.append(await page.evaluate("performance.now()"))
+    return times_ms
 
 
 def run(server: Server, port: int, arguments: argparse.Namespace) -> None:
@@ -170,8 +173,7 @@ def run(server: Server, port: int, arguments: argparse.Namespace) -> None:
     for number in range(arguments.connections):
         lines = [b"SUB crowd.%d.%d %d\r\n" % (number, at, at + 1) for at in range(arguments.subscriptions)]
         idle_clients.append(connect(server, *lines))
-    if arguments.browser:
-        trio.run(time_pages, port)
+    drawn_ms = trio.run(time_pages, port) if arguments.browser else []
     ends = connect(server), connect(server, b"SUB delay 1\r\n")
     poll_command = [sys.executable, "-c", _POLLER, HOST, str(port), arguments.path, str(arguments.pause)]
     run_round(server, ends, poll_command)  # warm-up
@@ -180,15 +182,19 @@ def run(server: Server, port: int, arguments: argparse.Namespace) -> None:
         baseline.append(run_round(server, ends, None))
         polled.append(run_round(server, ends, poll_command))
     pages_ms = sorted(elapsed * 1e3 for result in polled for elapsed in result.pages_s)
-    print(f"connections, subscriptions  {len(idle_clients)}, {len(idle_clients) * arguments.subscriptions}")
-    print(f"page                        {arguments.path}, {polled[0].page_bytes} bytes, {len(pages_ms)} times")
-    print(f"response time               median {statistics.median(pages_ms):.0f} ms, longest {pages_ms[-1]:.0f} ms")
+    cells = {
+        "Connections; subscriptions": f"{len(idle_clients):,}; {len(idle_clients) * arguments.subscriptions:,}",
+        "Size of the response": f"{polled[0].page_bytes:,} bytes",
+        "Response time: median; longest": f"{statistics.median(pages_ms):.0f} ms; {pages_ms[-1]:.0f} ms",
+    }
+    if drawn_ms:
+        cells["Time to draw a page: shortest; longest"] = f"{min(drawn_ms):.0f} ms; {max(drawn_ms):.0f} ms"
     for quantile in (0.5, 0.99):
         before, during = (
             statistics.median(result.delay_us(quantile) for result in rounds) for rounds in (baseline, polled)
         )
-        change = f"{before:.0f} us, while polled {during:.0f} us: {during / before:.2f}x"
-        print(f"p{quantile * 100:.0f} of messages             {change}")
+        cells[f"p{quantile * 100:.0f} of messages: alone; beside the requests"] = f"{before:.0f} µs; {during:.0f} µs"
+    print(format_columns("Figure", {SERVER_NAMES[arguments.server]: cells}))
 
 
 if __name__ == "__main__":

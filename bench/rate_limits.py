@@ -25,6 +25,7 @@ from typing import Literal
 from bench.comparison.topologies import HOST, build_nodes
 from bench.jetstream.entry_point import launches, positive
 from bench.jetstream.probe import Latencies, summarize
+from bench.kit.markdown import format_table
 from bench.kit.servers import LaunchSpec, Server, free_port
 
 PAYLOAD_BYTES = 128
@@ -155,8 +156,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=positive, default=3)
     options = parser.parse_args()
     loads: tuple[Load, ...] = ("idle", "paced", "limited")
-    print(f"{'':<20}{'messages/s':>12}{'deviation':>11}", *(f"{f'p99 {load}, us':>17}" for load in loads))
-    worst = 0.0
+    rows, worst = [], 0.0
     with launches("ours") as (launch,):
         for case in CASES:
             rounds: dict[Load, list[Round]] = {load: [] for load in loads}
@@ -165,9 +165,10 @@ def main() -> int:
             rates = [one.per_second for one in rounds["limited"]]
             deviation = max((rate / options.rate - 1 for rate in rates), key=abs)
             p99s = (statistics.median(one.latencies.p99_us for one in rounds[load]) for load in loads)
-            cells = (f"{p99:>17,.0f}" for p99 in p99s)
-            print(f"{case.name:<20}{statistics.median(rates):>12,.0f}{deviation:>+11.1%}", *cells, flush=True)
+            cells = (f"{p99:,.0f} µs" for p99 in p99s)
+            rows.append([case.name, f"{statistics.median(rates):,.0f}", f"{deviation:+.1%}", *cells])
             worst = max(worst, abs(deviation))
+    print(format_table(["Publishers", "Messages a second", "Deviation", *(f"p99, {load}" for load in loads)], rows))
     return 0 if worst <= DEVIATION_MAX else 1
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from bench.comparison.topologies import HOST
 from bench.kit.api_client import ApiClient
+from bench.kit.markdown import format_columns
 from bench.kit.prerequisites import our_command
 from bench.kit.servers import LaunchSpec, Server, StorageSpec
 
@@ -25,6 +26,8 @@ RUN_MESSAGES = 100
 """Each stream's publisher sends this many at a time."""
 BATCHES_IN_FLIGHT = 16
 _BATCH_MESSAGES = RUN_MESSAGES * len(STREAMS)
+_SHARE_MIN = 0.03
+"""Threads with less of the CPU time are left out."""
 
 
 def thread_seconds(server: Server) -> dict[str, float]:
@@ -62,8 +65,8 @@ def pass_messages(server: Server, batches: int, payload_bytes: int) -> None:
                 window.release()
 
 
-def measure(workers: int, messages: int, payload_bytes: int) -> None:
-    """Print the rate, and the busiest threads."""
+def measure(workers: int, messages: int, payload_bytes: int) -> dict[str, str]:
+    """Return the rate, and the CPU time per message of the busiest threads."""
     with tempfile.TemporaryDirectory() as folder:
         launch = LaunchSpec(label="ours", command=our_command(), directory=Path(folder))
         storage, config = (
@@ -82,10 +85,16 @@ def measure(workers: int, messages: int, payload_bytes: int) -> None:
             pass_messages(server, batches, payload_bytes)
             seconds, count = time.monotonic() - begin, batches * _BATCH_MESSAGES
             used = {name: total - before.get(name, 0) for name, total in thread_seconds(server).items()}
-    total_ns = sum(used.values()) / count * 1e9
-    print(f"{workers} worker(s): {count / seconds:,.0f} messages a second, {total_ns:.0f} ns of CPU each")
-    for name in sorted(used, key=used.__getitem__, reverse=True)[: workers + 4]:
-        print(f"    {used[name] / count * 1e9:5.0f} ns  {name.rpartition(' ')[0]}")
+    cells = {
+        "Messages a second": f"{count / seconds:,.0f}",
+        "All threads": f"{sum(used.values()) / count * 1e9:.0f} ns",
+    }
+    for name in sorted(used, key=used.__getitem__, reverse=True):
+        if used[name] >= _SHARE_MIN * sum(used.values()):
+            process, thread, _ = name.split()
+            row, cost = f"`{thread}` in `{process}`", f"{used[name] / count * 1e9:.0f} ns"
+            cells[row] = f"{cells[row]}, {cost}" if row in cells else cost
+    return cells
 
 
 def main() -> None:
@@ -95,8 +104,11 @@ def main() -> None:
     parser.add_argument("--bytes", type=int, default=128)
     parser.add_argument("--workers", type=int, nargs="+", default=[1, 4])
     arguments = parser.parse_args()
-    for workers in arguments.workers:
-        measure(workers, arguments.messages, arguments.bytes)
+    columns = {
+        f"`stream_workers: {workers}`": measure(workers, arguments.messages, arguments.bytes)
+        for workers in arguments.workers
+    }
+    print(format_columns("Figure", columns))
 
 
 if __name__ == "__main__":

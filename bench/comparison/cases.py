@@ -28,6 +28,7 @@ Kind = Literal[
     "memory",
     "mqtt",
     "sessions",
+    "subscribes",
 ]
 # The limit of the disk that bounds a case: the latency of one fdatasync, or the synced write rate.
 DiskLimit = Literal["latency", "rate"]
@@ -40,6 +41,7 @@ SUBJECTS = 10_000
 IDLE_CONNECTIONS = 5_000
 INTEREST_SUBSCRIPTIONS = 100_000
 MQTT_SESSIONS = 10_000
+MQTT_FILTERS = 2_000
 TOPOLOGY_SIZES = (128, 1024)
 STREAM_SIZES = (128, 1024)
 CIPHERS = ("aes", "chachapoly")
@@ -99,6 +101,7 @@ _WORKLOADS: tuple[tuple[str, str, Kind, DiskLimit | None], ...] = (
     ("read", "kv-watch", "api", None),
     ("read", "cold-backlog", "backlog", None),
     ("memory", "node", "memory", None),
+    ("memory", "monitored", "memory", None),
 )
 
 
@@ -131,6 +134,11 @@ class Case:
         return self.name.removesuffix(self.workload)
 
     @property
+    def monitored(self) -> bool:
+        """Whether the servers have a monitoring port."""
+        return self.workload == "monitored"
+
+    @property
     def timed(self) -> bool:
         """Whether the load runs for a fixed time rather than a fixed count."""
         return self.kind in ("flow", "request", "store", "storm", "mqtt")
@@ -148,7 +156,7 @@ class Case:
     @property
     def fresh_servers(self) -> bool:
         """Whether each round needs new servers, because a process retains memory once used."""
-        return self.kind in ("idle", "memory", "sessions")
+        return self.kind in ("idle", "memory", "sessions", "subscribes")
 
 
 def all_cases() -> tuple[Case, ...]:
@@ -275,7 +283,8 @@ def _mqtt_cases() -> tuple[Case, ...]:
         for mode, in_flight in (("sync", 1), ("async", 20))
         for sync in STREAM_SYNCS
     ]
-    return (*qos0, *qos1, case(f"sessions-{MQTT_SESSIONS}", "sessions", f"--sessions {MQTT_SESSIONS}"))
+    sessions = case(f"sessions-{MQTT_SESSIONS}", "sessions", f"--sessions {MQTT_SESSIONS}")
+    return (*qos0, *qos1, sessions, case(f"subscribes-{MQTT_FILTERS}", "subscribes", f"--filters {MQTT_FILTERS}"))
 
 
 def _workload_cases() -> tuple[Case, ...]:

@@ -9,6 +9,9 @@ from typing import Any
 
 from bench.comparison.cases import Case, Kind
 
+GENERATOR_BOUND_CORES = 0.95
+BACKGROUND_CORES = 0.15
+
 _RATE = {"per_second": "throughput_ratio", "cpu_s_per_million": "cpu_ratio"}
 _RATE_AND_LATENCY = {**_RATE, "p50_us": "p50_ratio", "p99_us": "p99_ratio"}
 # For each kind of case: metric -> name of its ratio.
@@ -27,7 +30,8 @@ _RATIOS: Mapping[Kind, Mapping[str, str]] = {
     },
     "mqtt": _RATE,
     "sessions": {**_RATE, "memory_mib": "memory_ratio"},
-    "memory": {"memory_mib": "memory_ratio"},
+    "subscribes": _RATE,
+    "memory": {"memory_mib": "memory_ratio", "idle_cpu_ms": "idle_cpu_ratio"},
     "idle": {"cpu_s_per_million": "cpu_ratio", "bytes_per_connection": "bytes_per_connection_ratio"},
     "interest": {
         "settle_ms": "settle_ratio",
@@ -135,12 +139,12 @@ def failed(row: Mapping[str, Any]) -> bool:
     return any(row[label]["errors"] or row[label]["lost"] for label in ("ours", "theirs"))
 
 
-def limited_by_generator(row: Mapping[str, Any], *, busy: float = 0.95) -> Sequence[str]:
+def limited_by_generator(row: Mapping[str, Any], *, busy: float = GENERATOR_BOUND_CORES) -> Sequence[str]:
     """Return the sides on which the generator was saturated."""
     return [label for label in ("ours", "theirs") if row[label].get("generator_busy", 0.0) >= busy]
 
 
-def background_load(row: Mapping[str, Any], *, busy: float = 0.15) -> float | None:
+def background_load(row: Mapping[str, Any], *, busy: float = BACKGROUND_CORES) -> float | None:
     """Return the cores used by unrelated processes, if that was enough to skew the results."""
     others = max(row[label].get("others_busy", 0.0) for label in ("ours", "theirs"))
     return others if others >= busy else None

@@ -22,6 +22,7 @@ _EXTRA_METRICS = (
     ("live_p99_us", "live_p99_ratio", "p99", "us"),
     ("disk_read_mib", "disk_read_ratio", "read from disk", "MiB"),
     ("memory_mib", "memory_ratio", "PSS", "MiB"),
+    ("idle_cpu_ms", "idle_cpu_ratio", "idle CPU", "ms/s"),
 )
 
 

@@ -14,19 +14,22 @@ from bench.jetstream import api_workloads, backlog, nats_cli, operations
 from bench.jetstream.api_workloads import RepeatedRequest
 from bench.jetstream.deployment import FAILURES, Deployment
 from bench.jetstream.workload import Setting, Workload
+from bench.kit.process_table import busy_cores
 from bench.kit.servers import LaunchSpec
 
-_IDLE_SECONDS_MIN = 1.0
+_IDLE_SECONDS = 2.0
 
 
-class IdleMemory:
-    """The proportional set size of a node that has answered one request."""
+class Idle:
+    """The proportional set size of a node that has answered one request, and the CPU time of all nodes per second."""
 
     def prepare(self, setting: Setting) -> None:
-        time.sleep(max(setting.schedule.seconds, _IDLE_SECONDS_MIN))
+        time.sleep(_IDLE_SECONDS)
 
     def measure(self, setting: Setting, number: int) -> dict[str, float]:
-        return {"memory_mib": setting.deployment.memory_bytes() / setting.deployment.replicas / 2**20}
+        deployment = setting.deployment
+        cores = busy_cores(deployment.processes(), _IDLE_SECONDS)
+        return {"memory_mib": deployment.memory_bytes() / deployment.replicas / 2**20, "idle_cpu_ms": cores * 1e3}
 
 
 WORKLOADS: Mapping[str, Workload] = {
@@ -51,7 +54,8 @@ WORKLOADS: Mapping[str, Workload] = {
     "update-16": api_workloads.UpdateKeys(writers=16),
     "kv-watch": api_workloads.StartWatches(),
     "cold-backlog": backlog.ColdRead(),
-    "node": IdleMemory(),
+    "node": Idle(),
+    "monitored": Idle(),
 }
 
 
@@ -110,7 +114,9 @@ class _Side:
     def measure(self, case: Case, number: int) -> dict[str, float]:
         workload, unprepared = WORKLOADS[case.workload], number == 0 or self._deployment is None
         if self._deployment is None:
-            started = Deployment(self._launch, generator=self._comparison.generator, replicas=case.replicas)
+            started = Deployment(
+                self._launch, generator=self._comparison.generator, replicas=case.replicas, monitored=case.monitored
+            )
             self._deployment = self._stack.enter_context(started)
         deployment = self._deployment
         setting = Setting(deployment=deployment, schedule=self._comparison.schedule)

@@ -21,7 +21,7 @@ from bench.kit.prerequisites import load_generator
 from bench.kit.servers import LaunchSpec
 from bench.noisy_neighbour import loads
 from bench.noisy_neighbour.loads import Plan, Round
-from bench.noisy_neighbour.report import format_table
+from bench.noisy_neighbour.report import RoundsByServer, format_table
 
 
 def _run_rounds(launch: LaunchSpec, plan: Plan, load: str, *, replicas: int) -> Generator[Round, None, None]:
@@ -37,24 +37,21 @@ def _run_rounds(launch: LaunchSpec, plan: Plan, load: str, *, replicas: int) -> 
         yield flooded
 
 
-def compare(chosen: Sequence[LaunchSpec], plan: Plan, load: str, *, replicas: int, rounds: int) -> bool:
-    """Print the table of one load and return whether all rounds succeeded. A server's first failure ends its rounds."""
+def compare(chosen: Sequence[LaunchSpec], plan: Plan, load: str, *, replicas: int, rounds: int) -> RoundsByServer:
+    """Run the rounds of one load. A server's first failure is printed, and ends its rounds."""
     results: dict[str, list[Round]] = {launch.label: [] for launch in chosen}
-    errors: dict[str, str] = {}
     with contextlib.ExitStack() as stack:
         sides = {
             launch.label: stack.enter_context(contextlib.closing(_run_rounds(launch, plan, load, replicas=replicas)))
             for launch in chosen
         }
         for number in range(rounds):
-            for label in [label for label in sides if label not in errors]:
+            for label in [label for label in sides if len(results[label]) == number]:
                 try:
                     results[label].append(next(sides[label]))
                 except FAILURES as failure:
-                    errors[label] = f"round {number + 1}: {failure}"
-    print(format_table(load, results), *(f"  {label}: {text}" for label, text in errors.items()), sep="\n")
-    sys.stdout.flush()
-    return not errors
+                    print(f"{load}, {label}, round {number + 1}: {failure}", file=sys.stderr)
+    return results
 
 
 def main() -> int:
@@ -77,7 +74,8 @@ def main() -> int:
         probes_per_second=options.probes_per_second,
     )
     with launches(options.server) as chosen:
-        passed = [
-            compare(chosen, plan, load, replicas=options.replicas, rounds=options.rounds) for load in options.load
-        ]
-    return 0 if all(passed) else 1
+        by_load = {
+            load: compare(chosen, plan, load, replicas=options.replicas, rounds=options.rounds) for load in options.load
+        }
+    print(format_table(by_load))
+    return int(any(len(rounds) < options.rounds for by_server in by_load.values() for rounds in by_server.values()))

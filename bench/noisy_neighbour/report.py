@@ -4,32 +4,37 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Mapping, Sequence
+from typing import TypeAlias
 
-from bench.comparison.results import ratio
+from bench.kit import markdown
 from bench.noisy_neighbour.loads import Round
 
+RoundsByServer: TypeAlias = Mapping[str, Sequence[Round]]
 
-def summarize(rounds: Sequence[Round]) -> dict[str, float]:
-    """Return the medians of the rounds by name. Failed probes are counted over all rounds."""
+
+def summarize(rounds: Sequence[Round]) -> dict[str, str]:
+    """Return the medians of the rounds by column. Failed probes are counted over all rounds."""
     if not rounds:
         return {}
-    figures = {}
+    cells = {}
     for kind in rounds[0].latencies:
-        figures[f"{kind} p50, us"] = statistics.median(one.latencies[kind].p50_us for one in rounds)
-        figures[f"{kind} p99, us"] = statistics.median(one.latencies[kind].p99_us for one in rounds)
-    figures["probes sent"] = sum(kind.requests for one in rounds for kind in one.latencies.values())
-    figures["probes failed"] = sum(kind.failed for one in rounds for kind in one.latencies.values())
-    for name in rounds[0].noisy:
-        figures[f"noisy account: {name}"] = statistics.median(one.noisy[name] for one in rounds)
-    return figures
+        p50_us = statistics.median(one.latencies[kind].p50_us for one in rounds)
+        p99_us = statistics.median(one.latencies[kind].p99_us for one in rounds)
+        cells[f"{kind.capitalize()}: p50, p99 in ms"] = f"{p50_us / 1e3:.1f}, {p99_us / 1e3:.1f}"
+    probes = [kind for one in rounds for kind in one.latencies.values()]
+    cells["Failed probes"] = f"{sum(kind.failed for kind in probes):,} of {sum(kind.requests for kind in probes):,}"
+    cells["The noisy account"] = "; ".join(
+        f"{name}: {statistics.median(one.noisy[name] for one in rounds):,.0f}" for name in rounds[0].noisy
+    )
+    return cells
 
 
-def format_table(load: str, rounds: Mapping[str, Sequence[Round]]) -> str:
-    """Format the figures of one load for "ours" and "theirs", with the ratio of each latency."""
-    ours, theirs = (summarize(rounds.get(label, ())) for label in ("ours", "theirs"))
-    lines = [f"{load:<40}{'ours':>12}{'theirs':>12}{'ratio':>10}"]
-    for name in {**ours, **theirs}:
-        cells = "".join(f"{side[name]:>12,.0f}" if name in side else f"{'-':>12}" for side in (ours, theirs))
-        quotient = ratio(ours.get(name), theirs.get(name)) if name.endswith(", us") else None
-        lines.append(f"  {name:<38}{cells}" + ("" if quotient is None else f"{quotient:>9.2f}x"))
-    return "\n".join(lines)
+def format_table(by_load: Mapping[str, RoundsByServer]) -> str:
+    """Format a row for each load and server."""
+    rows = [
+        {"Load": load, "Server": markdown.SERVER_NAMES[label], **summarize(rounds)}
+        for load, by_server in by_load.items()
+        for label, rounds in by_server.items()
+    ]
+    header = list(dict.fromkeys(name for row in rows for name in row))
+    return markdown.format_table(header, ([row.get(name) or markdown.MISSING for name in header] for row in rows))

@@ -19,20 +19,16 @@ from bench.scale.report import format_table
 
 
 def run(plan: Plan, sizes: Sequence[int], *, only: str | None) -> int:
-    """Print a table for each implementation and return the exit status."""
-    status = 0
-    print(f"{plan.dimension.noun}s at R{plan.replicas}", flush=True)
+    """Print the table and return the exit status."""
+    measurements: list[Measurement] = []
     with launches(only) as chosen:
         for launch in chosen:
-            measurements: list[Measurement] = []
             for size in sorted(sizes):
                 measurements.append(measure(launch, plan, size))
                 if measurements[-1].reached < size:
                     break
-            print(format_table(measurements), flush=True)
-            if launch.label == "ours" and any(one.problems for one in measurements):
-                status = 1
-    return status
+    print(format_table(f"{plan.dimension.noun.capitalize()}s at R{plan.replicas}", measurements))
+    return int(any(one.problems for one in measurements if one.label == "ours"))
 
 
 def main() -> int:

@@ -2,30 +2,23 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 
 from bench.comparison.results import ratio
+from bench.kit.markdown import SERVER_NAMES, format_columns, format_figure
 from bench.scale.measurement import Measurement
 
 
-def format_table(measurements: Sequence[Measurement]) -> str:
-    """Format one implementation's figures: a column per size reached, then the last over the first as the growth."""
-    first, last = measurements[0], measurements[-1]
-    grown = len(measurements) > 1
-    lines = [_line(first.label, [f"{one.reached:,}" for one in measurements] + ["growth"] * grown)]
-    for name in dict.fromkeys(name for one in measurements for name in one.figures):
-        growth = ratio(last.figures.get(name), first.figures.get(name))
-        cells = [_format_figure(one.figures.get(name)) for one in measurements]
-        lines.append(_line(f"  {name}", cells + ["-" if growth is None else f"{growth:.2f}x"] * grown))
-    lines += [f"  at {one.reached:,} of {one.size:,}: {problem}" for one in measurements for problem in one.problems]
-    return "\n".join(lines)
-
-
-def _line(name: str, cells: Sequence[str]) -> str:
-    return f"{name:<44}" + "".join(f"{cell:>12}" for cell in cells)
-
-
-def _format_figure(value: float | None) -> str:
-    if value is None:
-        return "-"
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.1f}" if abs(value) >= 10 else f"{value:.2f}"
+def format_table(title: str, measurements: Sequence[Measurement]) -> str:
+    """Format a column per implementation and size reached, and the growth from its first size to its last."""
+    columns, problems = {}, []
+    for label, group in itertools.groupby(measurements, key=lambda one: one.label):
+        server, sizes = SERVER_NAMES[label], list(group)
+        for one in sizes:
+            columns[f"{server}, {one.reached:,}"] = {name: format_figure(value) for name, value in one.figures.items()}
+            problems += [f"- {server} at {one.reached:,} of {one.size:,}: {problem}" for problem in one.problems]
+        if len(sizes) > 1:
+            growths = {name: ratio(sizes[-1].figures.get(name), value) for name, value in sizes[0].figures.items()}
+            columns[f"{server}, growth"] = {name: f"{by:.2f}x" for name, by in growths.items() if by is not None}
+    return "\n\n".join(filter(None, [format_columns(title, columns), "\n".join(problems)]))

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from bench.jetstream import operations
 from bench.jetstream.deployment import Deployment
 from bench.jetstream.entry_point import build_parser, launches, positive
+from bench.kit.markdown import SERVER_NAMES, format_columns
 from bench.kit.prerequisites import load_generator
 from bench.scale import dimensions
 from bench.scale.dimensions import Dimension
@@ -73,7 +74,7 @@ def main() -> None:
     if min(options.objects, options.messages) < 4:
         parser.error("--objects and --messages must be at least 4")
     nouns = ("connection", "stream", "consumer", "message", "subject")
-    print(f"{'bytes per':<10}" + "".join(f"{noun:>12}" for noun in nouns), flush=True)
+    columns = {}
     with launches(options.server) as chosen:
         for launch in chosen:
             start = functools.partial(Deployment, launch, generator=load_generator(), replicas=1)
@@ -85,7 +86,10 @@ def main() -> None:
                 message,
                 bytes_per_message(start, "s0.{n}", options.messages) - message,
             )
-            print(f"{launch.label:<10}" + "".join(f"{figure:>12,.0f}" for figure in figures), flush=True)
+            columns[SERVER_NAMES[launch.label]] = {
+                noun: f"{figure:,.0f}" for noun, figure in zip(nouns, figures, strict=True)
+            }
+    print(format_columns("Bytes per", columns))
 
 
 if __name__ == "__main__":

@@ -43,6 +43,7 @@ WORKLOAD_CASES = (
     "read-{}-kv-watch",
     "read-{}-cold-backlog",
     "memory-{}-node",
+    "memory-{}-monitored",
 )
 
 
@@ -63,7 +64,7 @@ def test_all_cases_are_listed_once() -> None:
     expected |= {name.format(replication) for name in WORKLOAD_CASES for replication in ("r1", "r3")}
     expected |= {f"mqtt-qos0-{shape}-{size}" for shape in ("1x1", "50x50") for size in STREAM_SIZES}
     expected |= {f"mqtt-qos1-50x50-{mode}-128-{sync}" for mode in ("sync", "async") for sync in STREAM_SYNCS}
-    expected |= {"mqtt-sessions-10000"}
+    expected |= {"mqtt-sessions-10000", "mqtt-subscribes-2000"}
     names = [case.name for case in all_cases()]
     assert set(names) == expected
     assert len(names) == len(expected)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bench.kit.markdown import split_row
 from bench.many_accounts import Figure, format_table
 
 
@@ -12,9 +13,10 @@ def side(*, seconds: tuple[float, ...], mebibytes: float) -> list[Figure]:
 
 def test_table_compares_medians_and_inverts_times() -> None:
     figures = {"ours": side(seconds=(9, 2, 1), mebibytes=10), "theirs": side(seconds=(3, 4, 5), mebibytes=40)}
-    assert [" ".join(line.split()) for line in format_table(figures)] == [
-        "ours theirs ratio",
-        "seconds 2.00 4.00 2.00x as fast",
-        "MiB 10.00 40.00 0.25x",
-        "failures 0.00 0.00",
+    header, _, *rows = map(split_row, format_table(figures).splitlines())
+    assert header == ["Figure", "natsfleet", "nats-server", "Ratio"]
+    assert rows == [
+        ["seconds", "2.00", "4.00", "2.00x as fast"],
+        ["MiB", "10.0", "40.0", "0.25x"],
+        ["failures", "0.00", "0.00", "-"],
     ]

@@ -1,6 +1,7 @@
 """The noisy-neighbour benchmark's table."""
 
 from bench.jetstream.probe import Latencies
+from bench.kit.markdown import split_row
 from bench.noisy_neighbour.loads import Round
 from bench.noisy_neighbour.report import format_table
 
@@ -10,20 +11,16 @@ def one_round(p99_us: float, *, failed: int = 0) -> Round:
     return Round(latencies={"publish": latencies}, noisy={"served per second": 5.0})
 
 
-def lines(**rounds: list[Round]) -> list[str]:
-    return [" ".join(line.split()) for line in format_table("flood", rounds).splitlines()]
+def rows(**rounds: list[Round]) -> list[list[str]]:
+    return [split_row(line) for line in format_table({"flood": rounds}).splitlines()[2:]]
 
 
 def test_latencies_are_medians_and_failures_are_totals() -> None:
-    assert lines(ours=[one_round(100), one_round(9000, failed=3), one_round(200)], theirs=[one_round(400)]) == [
-        "flood ours theirs ratio",
-        "publish p50, us 10 10 1.00x",
-        "publish p99, us 200 400 0.50x",
-        "probes sent 300 100",
-        "probes failed 3 0",
-        "noisy account: served per second 5 5",
+    assert rows(ours=[one_round(100), one_round(9000, failed=3), one_round(200)], theirs=[one_round(400)]) == [
+        ["flood", "natsfleet", "0.0, 0.2", "3 of 300", "served per second: 5"],
+        ["flood", "nats-server", "0.0, 0.4", "0 of 100", "served per second: 5"],
     ]
 
 
 def test_server_without_rounds_has_no_figures() -> None:
-    assert "publish p99, us - 400" in lines(ours=[], theirs=[one_round(400)])
+    assert rows(ours=[], theirs=[one_round(400)])[0] == ["flood", "natsfleet", "-", "-", "-"]

@@ -4,6 +4,7 @@ import pytest
 
 from bench.comparison.rounds import RoundFailedError
 from bench.kit.api_client import Response
+from bench.kit.markdown import split_row
 from bench.scale import dimensions
 from bench.scale.measurement import Measurement
 from bench.scale.recovery import sample_checks, shows_service
@@ -42,10 +43,12 @@ def test_table_shows_growth_the_size_reached_and_missing_figures() -> None:
     large.add_cost("create", *[{"messages": 10, "server_cpu_s": cpu_s, "seconds": 1.0} for cpu_s in (0.002, 0.004)])
     with large.step("restart"):
         raise RoundFailedError("not healthy")
-    assert [" ".join(line.split()) for line in format_table([small, large]).splitlines()] == [
-        "theirs 1,000 4,000 growth",
-        "restart, s 2.00 - -",
-        "create: CPU, us 200 300 1.50x",
-        "create: per second 10.0 10.0 1.00x",
-        "at 4,000 of 10,000: restart: not healthy",
+    table, problems = format_table("Streams", [small, large]).split("\n\n")
+    header, _, *rows = map(split_row, table.splitlines())
+    assert header == ["Streams", "nats-server, 1,000", "nats-server, 4,000", "nats-server, growth"]
+    assert rows == [
+        ["restart, s", "2.00", "-", "-"],
+        ["create: CPU, us", "200", "300", "1.50x"],
+        ["create: per second", "10.0", "10.0", "1.00x"],
     ]
+    assert problems == "- nats-server at 4,000 of 10,000: restart: not healthy"

@@ -41,6 +41,7 @@ kinds
   interest  [--subscriptions 100000]    needs --far-addr
   mqtt      [--qos 0] [--pairs 1] [--in-flight 1]     publishers with one subscriber each; --addr is the MQTT port
   sessions  [--sessions 10000]     persistent MQTT sessions
+  subscribes [--filters 2000]      SUBSCRIBE packets of one persistent MQTT session
   sink      [--port 0] [--size 128] [--seconds 600]    trivial server for measuring the generator's limit
 
 STREAM: [--replicas 1] [--storage file|memory]
@@ -114,6 +115,11 @@ pub enum Load {
     Sessions {
         /// Number of sessions.
         sessions: usize,
+    },
+    /// SUBSCRIBE packets of one persistent MQTT session.
+    Subscribes {
+        /// Number of packets, each with a new filter.
+        filters: usize,
     },
     /// Repeated connect and disconnect.
     Storm {
@@ -235,6 +241,7 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             warmup: options.seconds("warmup", 0.2)?,
         }),
         "sessions" => Load::Sessions { sessions: options.positive("sessions", 10_000)? },
+        "subscribes" => Load::Subscribes { filters: options.positive("filters", 2_000)? },
         "idle" => Load::Idle { connections: options.positive("connections", 5000)? },
         "interest" => Load::Interest { subscriptions: options.positive("subscriptions", 100_000)? },
         "reconnect" => Load::Reconnect(ReconnectPlan {
@@ -254,7 +261,7 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
         Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
         Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) | Load::Update(_) => address,
-        Load::Mqtt(_) | Load::Sessions { .. } => address,
+        Load::Mqtt(_) | Load::Sessions { .. } | Load::Subscribes { .. } => address,
         Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,
     };
     let transport = parse_transport(options)?;

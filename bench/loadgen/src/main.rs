@@ -68,6 +68,7 @@ fn execute(command: Command) -> Result<String> {
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
         Load::Mqtt(plan) => scenario::mqtt::flow(endpoints.near.address, &plan, &pids)?,
         Load::Sessions { sessions } => scenario::mqtt::sessions(endpoints.near.address, sessions, &pids)?,
+        Load::Subscribes { filters } => scenario::mqtt::subscribes(endpoints.near.address, filters, &pids)?,
         Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,
         Load::Reconnect(plan) => reconnect::run(&endpoints.near, &plan, &pids)?,
         Load::Interest { subscriptions } => interest::run(&endpoints, subscriptions, &pids)?,

@@ -61,9 +61,14 @@ impl Client {
         let mut client = Self { stream, output: Vec::new(), partial: Vec::new() };
         client.exchange(0x10, &[&field("MQTT"), &[4, u8::from(clean) << 1, 0, 0], &field(id)], &[0x20, 2, 0, 0])?;
         if let Some((topic, qos)) = subscription {
-            client.exchange(0x82, &[&[0, 1], &field(topic), &[qos]], &[0x90, 3, 0, 1, qos])?;
+            client.subscribe(topic, qos)?;
         }
         Ok(client)
+    }
+
+    /// Subscribes, and waits until the server has granted the QoS.
+    pub fn subscribe(&mut self, filter: &str, qos: u8) -> Result<()> {
+        self.exchange(0x82, &[&[0, 1], &field(filter), &[qos]], &[0x90, 3, 0, 1, qos])
     }
 
     fn exchange(&mut self, first: u8, parts: &[&[u8]], expected: &[u8]) -> Result<()> {

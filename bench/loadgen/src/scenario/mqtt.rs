@@ -186,6 +186,16 @@ pub fn sessions(address: SocketAddr, count: usize, pids: &[u32]) -> Result<Repor
     Ok(report)
 }
 
+/// Subscribes one persistent session to `count` filters with QoS 0, and waits for each SUBACK.
+pub fn subscribes(address: SocketAddr, count: usize, pids: &[u32]) -> Result<Report> {
+    let mut client = Client::connect(address, "subscriber", false, None)?;
+    let (meter, begin) = (CpuMeter::start(pids)?, Instant::now());
+    (0..count).try_for_each(|number| client.subscribe(&format!("t/{number}"), 0))?;
+    let mut report = rate(count as u64, begin.elapsed());
+    meter.finish(&mut report)?;
+    Ok(report)
+}
+
 fn rate(count: u64, elapsed: Duration) -> Report {
     let (mut report, seconds) = (Report::new(), elapsed.as_secs_f64());
     report.number("seconds", seconds).count("messages", count).number("per_second", count as f64 / seconds);

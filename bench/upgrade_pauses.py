@@ -1,4 +1,4 @@
-"""Compares upgrade and rollback pauses with nats-server: `python -m tests.operations.upgrade_pauses [BUILD]`.
+"""Compares upgrade and rollback pauses with nats-server: `python -m bench.upgrade_pauses [BUILD]`.
 
 Both run the shipped configurations and the same workload. BUILD is the virtual environment to upgrade from. nats-server
 goes from 2.14 to 2.15 and back, using lame duck mode and /healthz.
@@ -9,8 +9,10 @@ import re
 import shutil
 import sys
 import tempfile
+from contextlib import redirect_stdout
 from pathlib import Path
 
+from bench.kit.markdown import format_columns
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
 from tests.kit.network_namespaces import private_network
@@ -21,10 +23,11 @@ from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload
 
 
-def natsfleet(folder):
+def natsfleet(folder: Path) -> dict[str, float]:
+    """Return the longest pause of each activity in seconds."""
     old = Path(sys.argv[1]).absolute() if sys.argv[1:] else derived_build(folder / "old", PRODUCT_VERSION="0.0.9")
 
-    def upgrade_and_roll_back():
+    def upgrade_and_roll_back() -> None:
         roll(folder, "--to", installed_build() / "bin/natsfleet")
         roll(folder, "--rollback")
 
@@ -32,7 +35,8 @@ def natsfleet(folder):
         return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
-def nats_server(folder):
+def nats_server(folder: Path) -> dict[str, float]:
+    """Return the longest pause of each activity in seconds."""
     ours = installed_build() / "bin/natsfleet"
     for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_nats_server())):
         cases = f'server) shift; exec {folder}/{name}/nats-server "$@";; status) ;; *) {ours} "$@"'
@@ -41,7 +45,7 @@ def nats_server(folder):
     base = shutil.copytree(REPOSITORY / "deploy/cluster", folder / "configs") / "base.conf"
     base.write_text(re.sub(r"(?m)^fleet .*", "", base.read_text()))
 
-    def upgrade_and_roll_back():
+    def upgrade_and_roll_back() -> None:
         processes = Processes({})
         for build in ("new", "old"):
             for node in (Node(str(folder / f"n{number}.pid"), "") for number in (1, 2, 3)):
@@ -55,7 +59,14 @@ def nats_server(folder):
         return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
+def main() -> None:
+    """Run both drills and print the results."""
+    columns = {}
+    for name, drill in (("natsfleet", natsfleet), ("nats-server", nats_server)):
+        with private_network(), tempfile.TemporaryDirectory() as scratch, redirect_stdout(sys.stderr):
+            columns[name] = {activity: f"{pause_s:.2f} s" for activity, pause_s in drill(Path(scratch)).items()}
+    print(format_columns("Longest pause", columns))
+
+
 if __name__ == "__main__":
-    for drill in (natsfleet, nats_server):
-        with private_network(), tempfile.TemporaryDirectory() as scratch:
-            print(f"{drill.__name__}, longest pause in seconds: {drill(Path(scratch))}", flush=True)
+    main()
