@@ -138,11 +138,12 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Returns once the forwarding thread has given up the loop and finished a turn.
+    /// Returns once the forwarding thread has given up the loop and has nothing left to do.
     fn start() -> (Forwarder, Arc<SharedLoop>) {
         let forwarder = Forwarder::start(Settings::default(), 1, 0).unwrap();
         let shared_loop = forwarder.share_loop().unwrap();
-        while lock(&shared_loop.state).as_ref().is_none_or(|state| state.standby_until_ns == 0) {
+        let has_work = || Waker::new().unwrap().wait_or(Some(shared_loop.sockets.as_fd()), Some(Duration::ZERO));
+        while lock(&shared_loop.state).as_ref().is_none_or(|state| state.standby_until_ns == 0 || has_work()) {
             thread::yield_now();
         }
         (forwarder, shared_loop)
