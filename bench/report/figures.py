@@ -26,19 +26,12 @@ class Side(Struct, frozen=True, kw_only=True):
     errors: tuple[str, ...] = ()
 
 
-class Disk(Struct, frozen=True, kw_only=True):
-    """The disk's latency right after a case."""
-
-    fdatasync_us: float | None = None
-
-
 class Result(Struct, frozen=True, kw_only=True):
     """A row of `bench/compare --json`."""
 
     case: str
     ours: Side
     theirs: Side
-    disk: Disk = Disk()
 
     @property
     def marks(self) -> str:

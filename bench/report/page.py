@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
-from bench.kit.markdown import MISSING, format_figure, split_row
+from bench.kit.markdown import MISSING, split_row
 from bench.report.figures import CPU, FIGURES, RATE, Result
 
 _BLOCK = re.compile(r"^<!-- run: (?P<command>.+) -->\n(?s:.*?)^<!-- end -->$", re.MULTILINE)
@@ -74,5 +74,4 @@ def _format_cell(row: Mapping[str, str], heading: str, look_up: LookUp) -> str:
         "natsfleet": figure.format_value(result.ours),
         "nats-server": figure.format_value(result.theirs),
         "Ratio": figure.format_ratio(result) + result.marks,
-        "`fdatasync`": f"{format_figure(result.disk.fdatasync_us)} µs",
     }[heading]
