@@ -14,7 +14,7 @@ Reply = TypeVar("Reply")
 class Replies(Generic[Reply]):
     """The replies to one request, in the order of their arrival. They are kept while its `with` block runs.
 
-    One task at a time may wait. That makes this several times cheaper than a memory channel.
+    One task at a time may wait. A memory channel would allow more, but takes longer to set up for each request.
     """
 
     __slots__ = ("_arrived", "_key", "_pending", "_task")

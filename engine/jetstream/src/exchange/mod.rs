@@ -119,7 +119,7 @@ impl Exchange {
         self.event_loop.wake_forwarding_thread();
     }
 
-    /// Has the queued output sent to the router. Call when `push_outgoing` returns true.
+    /// Sends the queued output, or wakes the forwarding thread if it is large. Call when `push_outgoing` returns true.
     pub(crate) fn send_outgoing(&self) {
         if self.outgoing_bytes.load(Ordering::Acquire) <= INLINE_OUTPUT_BYTES {
             self.event_loop.send_output();
@@ -207,7 +207,7 @@ impl Exchange {
         }
     }
 
-    /// Queues messages for the event loop. Returns true if it does not know of any yet.
+    /// Queues messages for the event loop. Returns true if the queue was empty, so that the caller must send them.
     pub(crate) fn push_outgoing(&self, messages: Vec<u8>) -> bool {
         let bytes = messages.len();
         lock(&self.outgoing).push(messages);

@@ -544,7 +544,7 @@ impl Replicas {
         &mut self.effects.outgoing
     }
 
-    /// Passes outgoing messages to the forwarding thread and wakes the control plane for its events.
+    /// Passes outgoing messages to the event loop and wakes the control plane for its events.
     pub(crate) fn flush_outgoing(&mut self, exchange: &Exchange) {
         if !self.effects.outgoing.is_empty() {
             self.earlier_output.push(std::mem::replace(&mut self.effects.outgoing, exchange.take_buffer()));
