@@ -4,6 +4,7 @@ import json
 from contextlib import AsyncExitStack
 from urllib.parse import parse_qsl
 
+from services.shared.telemetry.release import PRODUCT_VERSION
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.console import column, load_page, problems, until_problem
 from tests.kit.eventually import eventually
@@ -131,7 +132,8 @@ async def test_silent_source_is_a_problem_and_a_json_log_line(fleet):
     def find(text):
         return next(line for line in lines if text in line["message"])
 
-    assert find("natsfleet 0.")["role"] == "supervisor" and find("Server is ready")["time"].endswith("Z")
+    assert find(f"natsfleet {PRODUCT_VERSION}")["role"] == "supervisor"
+    assert find("Server is ready")["time"].endswith("Z")
     assert find(f"JetStream store: {cluster.store('n1')}")["message"].endswith(", encrypted)")
     assert [find("origin 'GONE'")[name] for name in ("role", "account", "stream")] == ["jetstream_node", "APP", "COPY"]
     refused = find("authentication error")
