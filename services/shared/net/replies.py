@@ -41,6 +41,8 @@ class Replies(Generic[Reply]):
     async def next(self) -> Reply:
         """Wait for a reply. One that has arrived is returned even if the caller's deadline has passed."""
         if not self._arrived:
+            if self._task is not None:
+                raise trio.BusyResourceError("another task is waiting for the replies to this request")
             self._task = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._abort)
         return self._arrived.popleft()
