@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
+import hypothesis
 import pytest
 
 from tests.kit.certificates import CertificateAuthority
@@ -18,6 +19,13 @@ from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
 
 pytest_plugins = ["tests.kit.internal_errors"]
+
+# Every run generates the same examples, and a busy machine fails none of them. Loading the profile here, and not in a hook,
+# lets `--hypothesis-profile` replace it.
+hypothesis.settings.register_profile(
+    "seeded", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("seeded")
 
 Dial = Callable[..., Any]
 StartServer = Callable[..., Server]

@@ -7,7 +7,7 @@ import sys
 from functools import partial
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from services.shared.wire.untrusted_json import DEPTH_MAX, InvalidJsonError, decode_json, parse_json
@@ -47,7 +47,6 @@ def test_nesting_is_limited(decode, opening, closing):
 
 
 @both_decoders
-@settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.text(alphabet='[]{}"\\a', max_size=6), max_size=4))
 def test_brackets_in_strings_do_not_count_as_nesting(decode, strings):
     value = "[" * 1000
