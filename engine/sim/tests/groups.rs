@@ -32,8 +32,9 @@ const PINNED_REAL_STREAMS: [(u64, u32); 9] =
     [(3138, 3), (10_058, 3), (10_405, 5), (10_431, 5), (1732, 3), (1103, 5), (2757, 5), (2577, 3), (5849, 3)];
 /// Regression seeds for 1,000 steps: a former leader rejoins under a new peer ID, which must trigger an election.
 const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
-/// Regression seeds with operator actions: every attempt to recover loses a survey or a vote.
-const PINNED_OPERATOR: [u64; 1] = [1_756_130_198_910_296];
+/// Regression seeds with operator actions: every attempt to recover loses a survey or a vote; a node returns to a group
+/// that has one voter left, and two of its surveys fail.
+const PINNED_OPERATOR: [u64; 2] = [1_756_130_198_910_296, 1_756_398_975_424_579];
 const EXTRA_SEEDS: u64 = 300;
 const CONFIG: SimConfig = SimConfig {
     nodes: 5,

@@ -103,6 +103,10 @@ impl Replica {
         self.wake(ctx);
         let next = ConfState { target_nodes: nodes.to_vec(), change_id, ..self.members().clone() };
         self.append_conf_change(&next, ctx);
+        if self.is_singleton() {
+            // Its timer has stopped, and must now invite the new nodes.
+            self.schedule_heartbeat(ctx.now_ns);
+        }
         Ok(())
     }
 
@@ -187,8 +191,9 @@ impl Replica {
         if self.is_singleton() {
             // The transferee has left the group, and no later tick would time the transfer out.
             self.leader_state_mut().into_iter().for_each(|leader_state| leader_state.transferee = None);
-            self.due_ns = u64::MAX;
-            return;
+            let is_waiting = self.members().missing_nodes().next().is_some();
+            self.due_ns = if is_waiting { now_ns + ctx.settings.heartbeat_ns } else { u64::MAX };
+            return self.invite_missing_nodes(ctx);
         }
         if let Some(leader_state) = self.leader_state().filter(|leader_state| now_ns < leader_state.heartbeat_due_ns) {
             if leader_state.followers.iter().all(|progress| progress.sent_commit >= self.commit) {
@@ -229,9 +234,15 @@ impl Replica {
             }
         }
         ctx.abort_snapshots(group, aborted);
-        let missing: Vec<u32> = self.members().missing_nodes().collect();
-        missing.into_iter().for_each(|node| self.send(PeerId { node, storage_epoch: 0 }, Message::Invite, ctx));
+        self.invite_missing_nodes(ctx);
         self.due_ns = now_ns + ctx.settings.heartbeat_ns;
+    }
+
+    /// Asks the nodes that should have a member, and have none, to join.
+    fn invite_missing_nodes(&self, ctx: &mut Context<'_>) {
+        for node in self.members().missing_nodes() {
+            self.send(PeerId { node, storage_epoch: 0 }, Message::Invite, ctx);
+        }
     }
 
     /// Returns whether the group is idle and all live followers are caught up.

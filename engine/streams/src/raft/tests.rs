@@ -256,6 +256,22 @@ fn last_voter_elects_itself_only_once_that_configuration_is_durable() {
 }
 
 #[test]
+fn only_voter_invites_a_node_whose_join_was_lost() {
+    let mut cluster = Cluster::new(2);
+    let voter = cluster.nodes[0].peer_id();
+    cluster.nodes[0].create(7, &[voter], cluster.now_ns);
+    cluster.run(3000);
+    cluster.isolate(2);
+    cluster.nodes[0].change_members(7, 1, &[1, 2], cluster.now_ns).unwrap();
+    cluster.wipe(1, 7);
+    cluster.run(400);
+    cluster.cut.clear();
+    // The second node repeats its `Join` only after an election timeout of at least a second.
+    cluster.run(400);
+    assert_eq!(cluster.nodes[0].status(7, cluster.now_ns).unwrap().voters.len(), 2);
+}
+
+#[test]
 fn full_disk_rejects_proposals_until_space_is_freed() {
     let files = MemoryFiles::default();
     let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
