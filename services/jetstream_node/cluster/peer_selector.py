@@ -11,7 +11,7 @@ from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import Voter
 from services.jetstream_node.meta.node_loads import NodeLoads
-from services.jetstream_node.meta.placement import Candidate, select_peers
+from services.jetstream_node.meta.placement import Candidate, available_bytes, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -52,6 +52,15 @@ class PeerSelector:
         else:
             clusters = [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=current)
         return self._select(config, clusters, stream, exclude=exclude)
+
+    def check_growth(self, stream: Stream, config: StreamConfig) -> None:
+        """Raise ApiError if `config` raises the stream's `max_bytes` above what one of its peers can reserve."""
+        if self._standalone or config.max_bytes <= max(stream.config.max_bytes, 0):
+            return
+        for node_id in self._machine.nodes.keys() & stream.assignment.peers:
+            if config.max_bytes > available_bytes(self._build_candidate(node_id, stream), config):
+                in_memory = config.storage == "memory"
+                raise ApiError(ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE)
 
     def replace_peer(self, stream: Stream, node_id: int) -> tuple[int, ...]:
         """Return the stream's peers with `node_id` replaced. Raise ApiError if there is no replacement."""

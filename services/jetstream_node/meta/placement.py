@@ -117,14 +117,15 @@ def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placemen
             return reasons.add_tag("tags not matched", name)
         if tag != name and name.lower() in tags:
             return reasons.add_tag("tags excluded", name)
-    if max(config.max_bytes, 0) > _available_bytes(candidate, config):
+    if max(config.max_bytes, 0) > available_bytes(candidate, config):
         return reasons.add("insufficient storage")
     if candidate.is_at_ha_limit and config.num_replicas > 1:
         return reasons.add("miscellaneous issue")
     return True
 
 
-def _available_bytes(candidate: Candidate, config: StreamConfig) -> int:
+def available_bytes(candidate: Candidate, config: StreamConfig) -> int:
+    """Return the node's unreserved bytes of the stream's kind of storage."""
     return candidate.memory_bytes if config.storage == "memory" else candidate.file_bytes
 
 
@@ -140,7 +141,7 @@ def _rank(
         not candidate.is_online,
         candidate.is_stalled,
         candidate.streams,
-        -_available_bytes(candidate, config),
+        -available_bytes(candidate, config),
         candidate.node_id,
     )
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.durability.operated import OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
@@ -26,6 +27,24 @@ async def test_account_fills_its_storage_exactly(storage, overhead, is_pipelined
             acks = [await js.publish("S.a", payload) for _ in range(8)]
         assert sorted(each.get("error", {}).get("err_code", 0) for each in acks) == [0] * 5 + [10002] * 3
         assert (await js.state("S"))["bytes"] == 5 * RECORD_BYTES
+
+
+@pytest.mark.parametrize(("storage", "err_code"), [("file", 10047), ("memory", 10028)])
+async def test_update_cannot_reserve_more_than_a_peer_has(fleet, storage, err_code):
+    cluster, mebibyte = OperatedCluster(fleet), 2**20
+    cluster.start("n1", "n2", jetstream="max_file: 100MB, max_mem: 100MB")
+    cluster.start("n3", jetstream="max_file: 10MB, max_mem: 10MB")
+    await cluster.wait_healthy()
+    config = {"storage": storage, "num_replicas": 3}
+    async with cluster.client() as js:
+        await js.create_stream("OTHER", **config, max_bytes=4 * mebibyte)
+        created = (await js.create_stream("S", **config, max_bytes=mebibyte))["config"]
+        for too_much in (6 * mebibyte + 1, 2**62):
+            await js.expect_api_error("STREAM.UPDATE.S", err_code, **created | {"max_bytes": too_much})
+        # A reservation beyond the capacity would leave no node for any account's next stream.
+        await js.create_stream("NEXT", **config)
+        updated = await js.api("STREAM.UPDATE.S", **created | {"max_bytes": 6 * mebibyte})
+        assert updated["config"]["max_bytes"] == 6 * mebibyte
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -151,10 +151,14 @@ class StreamAssigner:
     # Placement.
 
     def plan_move(self, stream: Stream, config: StreamConfig) -> tuple[int, ...] | None:
-        """Return the new peers if the replica count or placement changed, otherwise None."""
+        """Return the new peers if the replica count or placement changed, otherwise None.
+
+        Raise ApiError if the peers, new or unchanged, cannot take the stream with this configuration.
+        """
         scales = config.num_replicas != stream.config.num_replicas
         moves = config.placement != stream.config.placement
         if not scales and not moves:
+            self._selector.check_growth(stream, config)
             return None
         if scales and moves:
             raise ApiError(ErrorCode.MOVE_AND_SCALE)
