@@ -161,6 +161,12 @@ DIVERGING = (
         situations.reset_consumer,
     ),
     Accepted(
+        "skipped_by_reset",
+        "At a leader change, a nats-server cluster removes the messages of a work queue that a reset has skipped.",
+        r"^(restart|stepdown) \S+/state/messages:",
+        situations.lost_jobs_after_reset,
+    ),
+    Accepted(
         "resumed_delivery",
         "After an early resume, or a purge of pending messages, nats-server delivers only at the next event.",
         r'^(STREAM\.PURGE|CONSUMER\.PAUSE) (inbox#|push#)/[0#]: "<absent>" != ',

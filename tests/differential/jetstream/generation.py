@@ -194,7 +194,7 @@ class _Builder:
 
     def get(self) -> None:
         body = self.pick(fields.GET + 2 * fields.MULTI_GET) | self.merge(fields.GET_OPTIONS, 2, fields.BAD_GET)
-        if "batch" in body and "multi_last" not in body:
+        if "batch" in body and not body.get("multi_last"):
             body.pop("no_hdr", None)  # See accepted.py.
         if self.one_in(8):
             self.add(Api(f"DIRECT.GET.S1{self.pick(['.a.x', '.a.none', ''])}", self.pick(["", "", "{", body])))

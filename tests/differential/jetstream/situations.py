@@ -146,6 +146,16 @@ def reset_consumer(history: History) -> bool:
     return bool(history.did("CONSUMER.RESET"))
 
 
+def lost_jobs_after_reset(history: History) -> bool:
+    """A cluster's work queue had a consumer reset, and nats-server has fewer messages after this step than before."""
+    step = history.steps[-1]
+    before, after = (
+        infos.get("STREAM.INFO.S1", {}).get("state", {}).get("messages", 0) for infos in (step.before, step.after)
+    )
+    is_replicated_queue = is_clustered(history) and history.has("STREAM", retention="workqueue")
+    return is_replicated_queue and reset_consumer(history) and after < before
+
+
 def _purges_subject(operation: Operation) -> bool:
     match operation:
         case Api(call, dict(body)):
