@@ -9,8 +9,8 @@ const SEEDS: u64 = 24;
 const STEPS: usize = 1500;
 /// Regression seeds and cluster sizes, for 3,000 steps with damage. They cover: an index that is rebuilt from a repaired
 /// block (1, 160); damage behind the write buffer (14); a node that crashes before it has stored its group (17); a
-/// read error while the indexes are counted after a repair (1145).
-const PINNED: [(u64, u32); 5] = [(1, 5), (160, 3), (14, 3), (17, 5), (1145, 5)];
+/// read error while the indexes are counted after a repair (1145), or while a subject's last message is removed.
+const PINNED: [(u64, u32); 6] = [(1, 5), (160, 3), (14, 3), (17, 5), (1145, 5), (1_756_400_132_471_097, 5)];
 
 fn run(seed: u64, nodes: u32, steps: usize, has_damage: bool) -> ConsumerOutcome {
     run_with(seed, ConsumerSimConfig { nodes, steps, has_damage, is_ordered: false, is_traced: false })

@@ -204,6 +204,10 @@ impl Node {
 
     fn check_invariants(&self) -> Result<(), String> {
         self.raft.check_invariants().map_err(|broken| broken.to_string())?;
+        if self.stream.must_reopen() {
+            // The stream has declared its state invalid. The one that replaces it is checked.
+            return Ok(());
+        }
         self.stream.store().check_invariants().map_err(|rule| format!("the store breaks the rule {rule:?}"))?;
         self.stream.check_consumer_invariants()
     }
