@@ -33,8 +33,8 @@ const PINNED_REAL_STREAMS: [(u64, u32); 9] =
 /// Regression seeds for 1,000 steps: a former leader rejoins under a new peer ID, which must trigger an election.
 const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
 /// Regression seeds with operator actions: every attempt to recover loses a survey or a vote; a node returns to a group
-/// that has one voter left, and two of its surveys fail.
-const PINNED_OPERATOR: [u64; 2] = [1_756_130_198_910_296, 1_756_398_975_424_579];
+/// that has one voter left, and two of its surveys fail; a node that missed a recovery votes before it gets a snapshot.
+const PINNED_OPERATOR: [u64; 3] = [1_756_130_198_910_296, 1_756_398_975_424_579, 1_756_399_798_781_069];
 const EXTRA_SEEDS: u64 = 300;
 const CONFIG: SimConfig = SimConfig {
     nodes: 5,

@@ -214,10 +214,11 @@ impl Replica {
         if term > self.term {
             self.become_follower(term, None, ctx);
         }
+        let vote = self.vote_to_record(from, log.0);
         let can_vote = self.vote == PeerId::default() && matches!(self.state, RaftState::Follower(None));
-        let granted = term == self.term && is_up_to_date && (can_vote || self.vote == from);
+        let granted = term == self.term && is_up_to_date && (can_vote || self.vote == vote);
         if granted && can_vote {
-            (self.vote, self.hard_state_dirty) = (from, true);
+            (self.vote, self.hard_state_dirty) = (vote, true);
             self.reset_election_timeout(ctx);
         }
         self.send(from, Message::VoteResponse { pre_vote, granted }, ctx);

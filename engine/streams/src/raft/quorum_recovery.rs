@@ -297,10 +297,25 @@ impl Replica {
         self.recovery.rescue = None;
     }
 
+    /// Returns how to record a vote for a candidate whose log ends in `last_term`.
+    ///
+    /// A vote for the leader counts as having taken part in its recovery. If the candidate's log shows a recovery that
+    /// this one lacks, the vote therefore names only the node, and so equals no leader's peer ID.
+    pub(super) fn vote_to_record(&self, candidate: PeerId, last_term: u64) -> PeerId {
+        match self.has_entries() && epoch(last_term) > epoch(self.log.last_term()) {
+            true => PeerId { storage_epoch: 0, ..candidate },
+            false => candidate,
+        }
+    }
+
     /// Whether the group recovered without this replica, whose log may then hold acknowledged entries that the leader
     /// lacks.
     pub(super) fn missed_recovery(&self, leader: PeerId) -> bool {
-        self.is_from_earlier_epoch() && self.vote != leader && self.log.last_index().max(self.applying_index) > 0
+        self.is_from_earlier_epoch() && self.vote != leader && self.has_entries()
+    }
+
+    fn has_entries(&self) -> bool {
+        self.log.last_index().max(self.applying_index) > 0
     }
 
     /// Whether a leader's entries differ from ones that were, or may have been, acknowledged here.

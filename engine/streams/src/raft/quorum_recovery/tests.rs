@@ -153,6 +153,27 @@ fn copy_that_rejoins_an_idle_group_is_found_diverged() {
 }
 
 #[test]
+fn later_vote_does_not_hide_that_a_copy_missed_a_recovery() {
+    // The candidate starts a recovery, is in an ordinary election after one, or starts a second one.
+    for (last_term, term, has_missed) in
+        [(9, NEXT_EPOCH, false), (NEXT_EPOCH, NEXT_EPOCH + 1, true), (NEXT_EPOCH, 2 * NEXT_EPOCH, true)]
+    {
+        let mut cluster = cluster_with_entry(3);
+        let (from, now_ns) = (cluster.nodes[0].peer_id(), cluster.now_ns);
+        cluster.nodes[1].with_replica(GROUP, now_ns, |replica, ctx| {
+            // A repeated request gets the same answer.
+            for _ in 0..2 {
+                let message = Message::RequestVote { pre_vote: false, forced: true, last: 50, last_term };
+                replica.step(Envelope { group: GROUP, from, to: replica.me, term, message }, ctx);
+                let answer = ctx.outbox.pop().map(|sent| sent.message);
+                assert_eq!(answer, Some(Message::VoteResponse { pre_vote: false, granted: true }));
+            }
+            assert_eq!(replica.missed_recovery(from), has_missed, "a log of term {last_term} in term {term}");
+        });
+    }
+}
+
+#[test]
 fn rebuilt_copy_keeps_no_index_of_its_old_history() {
     let mut cluster = split_cluster();
     // As after a restart from a checkpoint, or after it has led a membership change.
