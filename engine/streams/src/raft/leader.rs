@@ -104,7 +104,7 @@ impl Replica {
         let next = ConfState { target_nodes: nodes.to_vec(), change_id, ..self.members().clone() };
         self.append_conf_change(&next, ctx);
         if self.is_singleton() {
-            // Its timer has stopped, and must now invite the new nodes.
+            // A group's only member runs no heartbeat timer, but now needs one to invite the new nodes.
             self.schedule_heartbeat(ctx.now_ns);
         }
         Ok(())
