@@ -21,8 +21,8 @@ from tests.kit.servers import Server, ServerKind, running_server
 
 PENDING_MAX_BYTES = 4 * MEGABYTE
 PENDING_TOTAL_BYTES = 64 * MEGABYTE
-SLACK_BYTES = 48 * MEGABYTE
-"""Allowance above the limit for fan-out copies in flight (16 MB), buffer reallocation and input buffers."""
+SLACK_BYTES = 32 * MEGABYTE
+"""Allowance above the limit for the allocator's cache of freed blocks (16 MB), fragmentation and input buffers."""
 CLOSED_CONNECTION_BYTES = 8192
 """Memory retained per closed connection: an event, a log line and an entry in the closed connection list."""
 CONFIG = f"""

@@ -14,9 +14,10 @@ use crate::settings::Settings;
 use crate::transport::buffer_pool::BufferPool;
 use crate::transport::outbuf::OutBuf;
 
-/// Limits on new output, per receiver and in total, above which `feed` returns early so that the I/O driver can flush.
+/// Limit on a receiver's new output, above which `feed` returns early so that the I/O driver can flush.
 pub(crate) const YIELD_BYTES: usize = 1 << 20;
-pub(crate) const YIELD_TOTAL_BYTES: usize = 16 << 20;
+/// The highest such limit for all receivers together.
+const YIELD_TOTAL_BYTES_MAX: usize = 16 << 20;
 /// Pending limit for another process of this node. It is higher than the client limit, which large monitoring responses
 /// would exceed.
 pub(crate) const LINK_PENDING_MAX: usize = 256 << 20;
@@ -33,6 +34,8 @@ pub(crate) struct Output {
     buffer_pool: BufferPool,
     /// Bytes copied to receivers since the last flush started.
     unflushed_bytes: usize,
+    /// The total pending limit counts output only after a flush, so this must be a small part of that limit.
+    unflushed_bytes_max: usize,
     needs_flush: bool,
     stall: bool,
     /// Messages for MQTT sessions.
@@ -46,6 +49,7 @@ pub(crate) struct Output {
 
 impl Output {
     pub(super) fn apply_settings(&mut self, settings: &Settings) {
+        self.unflushed_bytes_max = (settings.pending_total_max / 16).clamp(YIELD_BYTES, YIELD_TOTAL_BYTES_MAX);
         self.buffer_pool.set_pending_limit(settings.pending_total_max);
     }
 
@@ -97,7 +101,7 @@ impl Output {
 
     #[inline]
     pub(crate) fn flush_if_over_budget(&mut self) {
-        self.flush_if(self.unflushed_bytes > YIELD_TOTAL_BYTES);
+        self.flush_if(self.unflushed_bytes > self.unflushed_bytes_max);
     }
 
     /// Requests a stall of the current publisher.
@@ -138,7 +142,7 @@ impl Connections {
     /// Returns the bytes that may still be copied to receivers before a flush is due.
     #[inline]
     pub(crate) fn flush_budget(&self) -> usize {
-        YIELD_TOTAL_BYTES.saturating_sub(self.output.unflushed_bytes)
+        self.output.unflushed_bytes_max.saturating_sub(self.output.unflushed_bytes)
     }
 
     #[inline]

@@ -28,6 +28,9 @@ pub(crate) struct PooledBuffer {
 #[derive(Debug)]
 pub struct BufferPool {
     buffers: Vec<PooledBuffer>,
+    /// The total capacity of `buffers`, and its limit.
+    buffer_bytes: usize,
+    buffer_bytes_max: usize,
     /// Blocks of `BLOCK_MAX` bytes, reused in LIFO order for cache locality.
     blocks: Vec<Vec<u8>>,
     blocks_max: usize,
@@ -38,13 +41,25 @@ pub struct BufferPool {
 
 impl Default for BufferPool {
     fn default() -> Self {
-        Self { buffers: Vec::new(), blocks: Vec::new(), blocks_max: BLOCK_BYTES_MAX / BLOCK_MAX, idle: 0, due_ns: None }
+        Self {
+            buffers: Vec::new(),
+            buffer_bytes: 0,
+            buffer_bytes_max: BUFFERS_MAX * BUFFER_BYTES_MAX,
+            blocks: Vec::new(),
+            blocks_max: BLOCK_BYTES_MAX / BLOCK_MAX,
+            idle: 0,
+            due_ns: None,
+        }
     }
 }
 
 impl BufferPool {
-    /// Scales the pool's size limit to the engine's total pending limit.
+    /// Scales the pool's size limits to the engine's total pending limit.
     pub(crate) fn set_pending_limit(&mut self, total: usize) {
+        self.buffer_bytes_max = total / 8;
+        while self.buffer_bytes > self.buffer_bytes_max {
+            self.take_buffer();
+        }
         self.blocks_max = (total / 16).min(BLOCK_BYTES_MAX) / BLOCK_MAX;
         self.blocks.truncate(self.blocks_max);
         self.idle = self.idle.min(self.blocks.len());
@@ -78,15 +93,24 @@ impl BufferPool {
     #[inline]
     pub(crate) fn ensure_buffer(&mut self, out: &mut OutBuf) {
         if out.is_unallocated() {
-            if let Some(buffer) = self.buffers.pop() {
+            if let Some(buffer) = self.take_buffer() {
                 out.adopt_buffers(buffer);
             }
         }
     }
 
+    #[inline]
+    fn take_buffer(&mut self) -> Option<PooledBuffer> {
+        let buffer = self.buffers.pop()?;
+        self.buffer_bytes -= buffer.bytes.capacity();
+        Some(buffer)
+    }
+
     pub(crate) fn put_buffer(&mut self, mut buffer: PooledBuffer) {
         let (bytes, ranges) = (buffer.bytes.capacity(), buffer.borrowed.capacity());
-        if bytes > 0 && self.buffers.len() < BUFFERS_MAX && bytes <= BUFFER_BYTES_MAX && ranges <= BUFFER_RANGES_MAX {
+        let has_room = self.buffers.len() < BUFFERS_MAX && self.buffer_bytes + bytes <= self.buffer_bytes_max;
+        if has_room && bytes > 0 && bytes <= BUFFER_BYTES_MAX && ranges <= BUFFER_RANGES_MAX {
+            self.buffer_bytes += bytes;
             buffer.bytes.clear();
             buffer.borrowed.clear();
             self.buffers.push(buffer);
@@ -158,6 +182,24 @@ mod tests {
         pool.set_pending_limit(0);
         pool.put_block(Vec::with_capacity(BLOCK_MAX));
         assert_eq!(pool.block_bytes(), 0);
+    }
+
+    #[test]
+    fn idle_buffers_stay_within_an_eighth_of_the_pending_limit() {
+        let fill = |pool: &mut BufferPool| {
+            let buffer = || PooledBuffer { bytes: Vec::with_capacity(1 << 20), borrowed: Ranges::new() };
+            (0..BUFFERS_MAX).for_each(|_| pool.put_buffer(buffer()));
+        };
+        let mut pool = BufferPool::default();
+        fill(&mut pool);
+        assert_eq!(pool.buffers.len(), BUFFERS_MAX);
+        pool.set_pending_limit(32 << 20);
+        fill(&mut pool);
+        assert_eq!(pool.buffers.len(), 4);
+        pool.ensure_buffer(&mut OutBuf::default());
+        assert_eq!(pool.buffers.len(), 3);
+        fill(&mut pool);
+        assert_eq!(pool.buffers.len(), 4);
     }
 
     #[test]

@@ -84,15 +84,17 @@ fn old_backlog_does_not_force_flushes() {
 
 #[test]
 fn large_fanout_yields_for_flush() {
-    let (mut engine, slots) = engine(Settings::default(), 2001);
-    for &slot in &slots[1..] {
-        feed_to_full_sockets(&mut engine, slot, b"SUB a 1\r\n");
+    for (pending_total_max, budget) in [(1 << 30, 16 << 20), (64 << 20, 4 << 20), (4 << 20, 1 << 20)] {
+        let (mut engine, slots) = engine(Settings { pending_total_max, ..Settings::default() }, 2001);
+        for &slot in &slots[1..] {
+            feed_to_full_sockets(&mut engine, slot, b"SUB a 1\r\n");
+        }
+        let input = [b"PUB a 500\r\n".as_slice(), &[b'x'; 500], b"\r\n"].concat().repeat(500);
+        let fed = engine.feed(slots[0], &input, 0, 2);
+        assert_eq!(fed.need, 0);
+        let pending: usize = slots.iter().filter_map(|&slot| engine.conn(slot)).map(|conn| conn.out().pending()).sum();
+        assert!((budget..budget + (2 << 20)).contains(&pending), "{pending} of {pending_total_max} bytes pending");
     }
-    let input = [b"PUB a 500\r\n".as_slice(), &[b'x'; 500], b"\r\n"].concat().repeat(500);
-    let fed = engine.feed(slots[0], &input, 0, 2);
-    assert_eq!(fed.need, 0);
-    let pending: usize = slots.iter().filter_map(|&slot| engine.conn(slot)).map(|conn| conn.out().pending()).sum();
-    assert!((16 << 20..18 << 20).contains(&pending), "{pending} bytes pending");
 }
 
 #[test]
