@@ -120,6 +120,10 @@ impl StreamWorker {
                 self.handle_role_change(group, role);
             }
         }
+        // Stepping down ends the suspension.
+        for group in ready.leaving.drain(..) {
+            self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
+        }
         for (_, request_id, index) in ready.reads.drain(..) {
             self.events
                 .respond(request_id, index.map(|_| Reply::Operation(OperationReply::Done(()))).ok_or_else(unavailable));

@@ -63,6 +63,7 @@ impl StreamWorker {
 
     /// Prepares a memory stream for replication by moving it to files and creating its Raft group.
     fn make_replicated(&mut self, group: u32) -> Result<(), String> {
+        self.replicas.update(group, |stream, effects| stream.record_deliveries(effects));
         self.proposer.propose(&mut self.raft, &mut self.replicas, group);
         self.proposer.apply_memory_entries(&mut self.replicas);
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_in_memory()) else {

@@ -110,6 +110,11 @@ impl Replica {
         Ok(())
     }
 
+    /// Returns whether this replica leads a group whose latest configuration removes it.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leader_state().is_some() && !self.members().voters.contains(&self.me)
+    }
+
     /// Returns whether this leader is serving and its configuration is committed and not joint.
     fn is_config_stable(&self) -> bool {
         self.is_serving()

@@ -251,6 +251,9 @@ impl<F: WalFiles> MultiRaft<F> {
             out.readable_changed.push(group);
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.is_leaving() {
+            out.leaving.push(group);
+        }
         out.reads
             .extend(replica.take_confirmed_reads().into_iter().map(|(read_id, index)| (group, read_id, Some(index))));
         let role = replica.current_role();

@@ -293,6 +293,9 @@ pub struct Ready {
     pub roles: Vec<(GroupId, Role)>,
     /// Completed membership changes, reported on the leader.
     pub members: Vec<Membership>,
+    /// Groups whose membership change is about to remove this node, their leader. It is first reported with the joint
+    /// configuration, so entries that are proposed at once commit before the node steps down.
+    pub leaving: Vec<GroupId>,
     /// Results of `MultiRaft::read_index`: group, read ID and the index to apply before the read is linearizable.
     /// `None` if leadership was lost.
     pub reads: Vec<(GroupId, u64, Option<u64>)>,

@@ -77,7 +77,14 @@ impl<B: BlockStorage> Stream<B> {
     /// the next leader has them.
     pub fn set_transferring(&mut self, transferring: bool, out: &mut Effects) {
         self.leader.set_transferring(transferring);
-        if transferring && self.env.is_leader() {
+        if transferring {
+            self.record_deliveries(out);
+        }
+    }
+
+    /// Proposes the deliveries that only the leader knows of, which a leadership change would forget.
+    pub fn record_deliveries(&mut self, out: &mut Effects) {
+        if self.env.is_leader() {
             self.contents.consumers_mut().record_deliveries(out);
         }
     }
