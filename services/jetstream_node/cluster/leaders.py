@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from msgspec import Struct
@@ -118,6 +118,10 @@ class LeaderTracker:
     def is_transferring(self, group: int) -> bool:
         """Return whether this node is transferring leadership or recently stepped down."""
         return group in self._transferring or self._recently_stepped_down(group)
+
+    def has_left(self, group: int, peers: Collection[int]) -> bool:
+        """Return whether this node has just stepped down to leave the group to `peers`. Their leader will not contact it."""
+        return self.local_id not in peers and not self.leader_of(group) and self._recently_stepped_down(group)
 
     def _recently_stepped_down(self, group: int) -> bool:
         return not self.is_leader(group) and time.time_ns() < self._stepped_down_at.get(group, 0) + HANDOFF_WINDOW_NS

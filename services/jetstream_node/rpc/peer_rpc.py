@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
+import trio
 from msgspec import Raw
 from msgspec.structs import replace
 
@@ -37,6 +38,7 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""
+RETRIES_MAX: Final = 3
 GATHER_TIMEOUT_S: Final = 4.0
 REMOVAL_TIMEOUT_S: Final = 1.0
 
@@ -64,17 +66,26 @@ class PeerRpc:
 
     async def call_leader(self, group: int, call: Rpc[T], *, data: bytes = b"") -> T:
         """Execute a call on the group's leader. Raise ApiError if it fails or no leader responds in time."""
+        deadline = trio.current_time() + TIMEOUT_S
+        for _ in range(RETRIES_MAX if call.is_retryable else 0):
+            try:
+                return await self._call_once(group, call, data)
+            except ApiError as error:
+                if error.err_code != ErrorCode.UNAVAILABLE or trio.current_time() >= deadline:
+                    raise
+        return await self._call_once(group, call, data)
+
+    async def _call_once(self, group: int, call: Rpc[T], data: bytes) -> T:
+        """Leadership may have moved to or from this node since the last attempt."""
         if await self._server.leads(group):
             return await self._server.execute(group, call, data)
-        timeout_s = RETRY_S if call.is_retryable else TIMEOUT_S
         request = replace(self._envelope(), group=group, call=call)
-        for _ in range(int(TIMEOUT_S / timeout_s)):
-            responses = await self._request(request, data, count=1, timeout_s=timeout_s)
-            for response in decode_responses(responses):
-                if (error := response.error) is not None:
-                    raise ApiError(error.err_code, error.description, code=error.code)
-                with suppress(InvalidJsonError):
-                    return decode_json(bytes(response.result), call.result_type())
+        responses = await self._request(request, data, count=1, timeout_s=RETRY_S if call.is_retryable else TIMEOUT_S)
+        for response in decode_responses(responses):
+            if (error := response.error) is not None:
+                raise ApiError(error.err_code, error.description, code=error.code)
+            with suppress(InvalidJsonError):
+                return decode_json(bytes(response.result), call.result_type())
         raise ApiError(ErrorCode.UNAVAILABLE)
 
     async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:

@@ -114,6 +114,8 @@ class RpcServer:
     async def leads(self, group: int) -> bool:
         """Return whether this node leads the group. If it is a member, wait for an election to finish."""
         assignment, local_id = self._meta.machine.by_group.get(group), self._leaders.local_id
+        if assignment is not None and self._leaders.has_left(group, assignment.peers):
+            return False
         is_member = group == META or (assignment is not None and local_id in assignment.hosts)
         return is_member and await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S) == local_id
 

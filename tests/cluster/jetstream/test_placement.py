@@ -6,6 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+import trio
+
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
@@ -90,6 +93,57 @@ async def test_peer_removal_and_scaling_keep_messages(tmp_path: Path) -> None:
         info = await wait_for_stream(js, "S", lambda info: len(get_peer_names(info)) == 3 and is_settled(info))
         assert info["state"]["messages"] == 50
         assert await js.expect_api_error("STREAM.CANCEL_MOVE.S", 10129) == "stream reconfiguration not in progress"
+
+
+@pytest.mark.parametrize("storage", ["file", "memory"])
+async def test_leader_that_leaves_the_group_records_its_deliveries(tmp_path: Path, storage: str) -> None:
+    """A leader logs deliveries up to 250 ms late, and a small stream moves in less time than that."""
+    async with jetstream_cluster(tmp_path, count=4, tags=TAGS) as cluster, cluster.client("n1") as js:
+
+        async def deliver_one(stream: str, **config: Any) -> str:
+            leader: str = (await js.create_stream(stream, storage=storage, **config))["cluster"]["leader"]
+            await js.create_consumer(stream, "C", ack_policy="explicit")
+            await js.wait_for_stream_interest(f"{stream}.a")
+            await js.wait_for_consumer_interest(stream, "C")
+            await js.publish(f"{stream}.a")
+            await js.pull(stream, "C")
+            await js.next_delivery()
+            return leader
+
+        async def check_next_leader(stream: str, leader: str) -> None:
+            await wait_for_stream(js, stream, lambda info: is_settled(info) and leader not in get_peer_names(info))
+            info = await js.api(f"CONSUMER.INFO.{stream}.C")
+            assert (info["delivered"]["stream_seq"], info["num_ack_pending"], info["num_pending"]) == (1, 1, 0)
+
+        leader = await deliver_one("THREE", num_replicas=3)
+        await js.api("STREAM.PEER.REMOVE.THREE", peer=leader)
+        await check_next_leader("THREE", leader)
+
+        leader = await deliver_one("ONE", placement={"tags": ["az:2"]})
+        await js.api("STREAM.UPDATE.ONE", name="ONE", subjects=["ONE.>"], storage=storage, placement={"tags": ["az:3"]})
+        await check_next_leader("ONE", leader)
+
+
+async def test_requests_are_answered_while_the_leader_leaves_the_group(tmp_path: Path) -> None:
+    async with jetstream_cluster(tmp_path, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await js.create_stream("S", placement={"tags": ["az:1"]})
+        await js.create_consumer("S", "C")
+
+        async def keep_asking(name: str) -> None:
+            async with cluster.client(name) as observer:
+                while True:
+                    await observer.api("CONSUMER.INFO.S.C")
+
+        async def move_to(number: int) -> None:
+            await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"], placement={"tags": [f"az:{number}"]})
+            await wait_for_stream(js, "S", lambda info: is_settled(info) and get_peer_names(info) == {f"n{number}"})
+
+        async with trio.open_nursery() as nursery:
+            for name in cluster.names:
+                nursery.start_soon(keep_asking, name)
+            for number in [2, 3, 1] * 10:
+                await move_to(number)
+            nursery.cancel_scope.cancel()
 
 
 async def test_removed_server_is_replaced(tmp_path: Path) -> None:

@@ -115,6 +115,8 @@ class RequestRouter:
             stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
             if stream is not None and self._leaders.local_id not in stream.assignment.hosts:
                 return await self._reject_if_offline(stream, endpoint)
+            if stream is not None and self._leaders.has_left(stream.group, stream.assignment.peers):
+                return False
             group = META if stream is None else stream.group
             was_leaderless = not self._leaders.leader_of(group)
             leader = await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S)
@@ -177,9 +179,16 @@ class RequestRouter:
         if 0 <= led_s < RECEIPT_DELAY_S and not self._standalone:
             await trio.sleep(RECEIPT_DELAY_S - led_s)
 
-    def transferee(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Transferee | None:
-        """Return the node that just took over the request's group from this one. It may not know that yet."""
-        return self._leaders.transferee(self._group(account, endpoint, args))
+    def transferees(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> list[Transferee]:
+        """Return the node that just took over the request's group from this one, and may not know that yet.
+
+        If this node has left the group, return every node that can win the next election.
+        """
+        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
+        if stream is not None and self._leaders.has_left(stream.group, stream.assignment.peers):
+            return [Transferee(host, self._leaders.term(stream.group) + 1) for host in stream.assignment.hosts]
+        transferee = self._leaders.transferee(self._group(account, endpoint, args))
+        return [] if transferee is None else [transferee]
 
     def is_transferring(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
         """Return whether this node is transferring, or just lost, leadership of the request's group."""

@@ -158,7 +158,7 @@ class ApiServer:
     def on_parked(self, event: Delivery) -> None:
         """Keep a request that the engine had parked, in case the previous leader hands it off."""
         if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
-            self._defer(call, transferee=None)
+            self._defer(call, transferees=())
 
     def on_rejected(self, event: Delivery) -> None:
         """Count and report the requests that the engine has rejected."""
@@ -191,9 +191,9 @@ class ApiServer:
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
         route = self._router.route(account, endpoint, args)
         if route is Route.ELSEWHERE or self._router.is_step_down_of_peer(account, endpoint, args):
-            transferee = self._router.transferee(account, endpoint, args)
-            self._defer(call, transferee=transferee)
-            if route is Route.ELSEWHERE and transferee is None:
+            transferees = self._router.transferees(account, endpoint, args)
+            self._defer(call, transferees=transferees)
+            if route is Route.ELSEWHERE and not transferees:
                 self._parking.park_like(call)
             return
         if endpoint.is_account_info:
@@ -353,10 +353,10 @@ class ApiServer:
         return True
 
     def _leave(self, call: ApiCall) -> None:
-        self._defer(call, transferee=self._router.transferee(call.account, call.endpoint, call.args))
+        self._defer(call, transferees=self._router.transferees(call.account, call.endpoint, call.args))
 
-    def _defer(self, call: ApiCall, *, transferee: Transferee | None) -> None:
-        """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
+    def _defer(self, call: ApiCall, *, transferees: Sequence[Transferee]) -> None:
+        """Leave a request to another node. Notify `transferees`, of which one may not know yet that it is the leader."""
         if call.is_sole:
             event = call.event
             request = RelayedRequest(call.account.name, event.subject, event.reply, event.headers, event.payload)
@@ -367,7 +367,7 @@ class ApiServer:
         key = _request_key(call)
         if call.endpoint.is_step_down:
             self._receipts.on_deferred(key, time.monotonic_ns())
-        if transferee is not None:
+        for transferee in transferees:
             self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
         term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=call.size_bytes)
         if term:
@@ -393,4 +393,4 @@ class ApiServer:
                 self.flush()
             else:
                 # Leadership has moved again. Keep the request in case it returns to this node.
-                self._defer(call, transferee=None)
+                self._defer(call, transferees=())
