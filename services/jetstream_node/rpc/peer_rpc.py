@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-import trio
 from msgspec import Raw
 from msgspec.structs import replace
 
@@ -66,18 +65,19 @@ class PeerRpc:
 
     async def call_leader(self, group: int, call: Rpc[T], *, data: bytes = b"") -> T:
         """Execute a call on the group's leader. Raise ApiError if it fails or no leader responds in time."""
-        deadline = trio.current_time() + TIMEOUT_S
+        is_local = await self._server.leads(group)
         for _ in range(RETRIES_MAX if call.is_retryable else 0):
             try:
-                return await self._call_once(group, call, data)
+                return await self._call_once(group, call, data, is_local=is_local)
             except ApiError as error:
-                if error.err_code != ErrorCode.UNAVAILABLE or trio.current_time() >= deadline:
+                # Leadership may have moved to or from this node during the attempt.
+                was_local, is_local = is_local, self._server.leads_now(group)
+                if error.err_code != ErrorCode.UNAVAILABLE or (was_local and is_local):
                     raise
-        return await self._call_once(group, call, data)
+        return await self._call_once(group, call, data, is_local=is_local)
 
-    async def _call_once(self, group: int, call: Rpc[T], data: bytes) -> T:
-        """Leadership may have moved to or from this node since the last attempt."""
-        if await self._server.leads(group):
+    async def _call_once(self, group: int, call: Rpc[T], data: bytes, *, is_local: bool) -> T:
+        if is_local:
             return await self._server.execute(group, call, data)
         request = replace(self._envelope(), group=group, call=call)
         responses = await self._request(request, data, count=1, timeout_s=RETRY_S if call.is_retryable else TIMEOUT_S)

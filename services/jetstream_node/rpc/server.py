@@ -119,6 +119,10 @@ class RpcServer:
         is_member = group == META or (assignment is not None and local_id in assignment.hosts)
         return is_member and await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S) == local_id
 
+    def leads_now(self, group: int) -> bool:
+        """Like `leads`, but does not wait for an election."""
+        return self._leaders.is_leader(group)
+
     async def wait_removed(self, group: int) -> None:
         """Wait until this node has stopped accepting messages for a deleted stream."""
         await self._reconciler.wait_reconciled(group, timeout_s=TIMEOUT_S)
