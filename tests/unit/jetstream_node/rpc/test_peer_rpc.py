@@ -1,4 +1,4 @@
-"""A malformed response to an RPC counts as lost."""
+"""A malformed response to an RPC counts as lost, and a read-only call follows a change of leader."""
 
 from __future__ import annotations
 
@@ -9,17 +9,21 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from services.jetstream_node.rpc.messages import GetUsage, LedTotals, Usage
+from services.jetstream_node.rpc.messages import GetUsage, LedTotals, RequestFailure, RpcResponse, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.internal_subjects import ClusterSubjects
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json
 
 MALFORMED = [b"", b"[]", b'{"by":"x"}', b'{"done":"x"}', b'{"done":{"x":1,"tiers":1}}', b'{"refused":[1]}']
+USAGE = b'{"by":2,"done":{"bytes":3,"consumers":4}}'
 
 
-def make_rpc(*rounds: Sequence[bytes]) -> PeerRpc:
-    """Return the RPC client of a node that leads no group. Each request gets the next responses, and then none."""
+def make_rpc(
+    *rounds: Sequence[bytes], leads_first: bool = False, leads_later: bool = False, execute: AsyncMock | None = None
+) -> PeerRpc:
+    """Return a node's RPC client. Each request gets the next responses, and then none."""
     remaining = iter(rounds)
 
     async def request(*_: object, expect_more: Callable[[Sequence[bytes]], bool], **__: object) -> Sequence[bytes]:
@@ -28,7 +32,12 @@ def make_rpc(*rounds: Sequence[bytes]) -> PeerRpc:
         return responses
 
     parts: list[Any] = [
-        SimpleNamespace(leads=AsyncMock(return_value=False), execute_on_led_groups=AsyncMock(return_value={})),
+        SimpleNamespace(
+            leads=AsyncMock(return_value=leads_first),
+            leads_now=lambda group: leads_later,
+            execute=execute,
+            execute_on_led_groups=AsyncMock(return_value={}),
+        ),
         SimpleNamespace(request=request),
         SimpleNamespace(online_nodes=lambda: [SimpleNamespace(node_id=number) for number in (1, 2, 3)]),
         SimpleNamespace(machine=SimpleNamespace(applied=1)),
@@ -40,7 +49,7 @@ def make_rpc(*rounds: Sequence[bytes]) -> PeerRpc:
 
 @pytest.mark.parametrize("malformed", MALFORMED)
 async def test_call_is_repeated(malformed: bytes) -> None:
-    rpc = make_rpc([malformed], [b'{"by":2,"done":{"bytes":3,"consumers":4}}'])
+    rpc = make_rpc([malformed], [USAGE])
     assert await rpc.call_leader(5, GetUsage()) == Usage(3, 4)
 
 
@@ -56,3 +65,21 @@ async def test_responses_of_other_nodes_still_count(malformed: bytes) -> None:
     usage = b'{"by":2,"done":{"5":{"bytes":3,"consumers":4}}}'
     assert await make_rpc([malformed, usage]).call_leaders([5, 6], GetUsage()) == {5: Usage(3, 4)}
     assert await make_rpc([malformed, b'{"by":2,"done":{"tiers":[]}}']).fetch_led_totals("A") == [LedTotals()]
+
+
+async def test_call_is_repeated_after_the_leader_reported_that_it_is_unavailable() -> None:
+    refusal = encode_json(RpcResponse(2, error=RequestFailure(503, ErrorCode.UNAVAILABLE, "unavailable")))
+    assert await make_rpc([refusal], [USAGE]).call_leader(5, GetUsage()) == Usage(3, 4)
+
+
+async def test_call_runs_locally_once_this_node_leads() -> None:
+    rpc = make_rpc(leads_later=True, execute=AsyncMock(return_value=Usage(1, 2)))
+    assert await rpc.call_leader(5, GetUsage()) == Usage(1, 2)
+
+
+async def test_local_call_is_repeated_only_after_a_step_down() -> None:
+    execute = AsyncMock(side_effect=ApiError(ErrorCode.UNAVAILABLE))
+    with pytest.raises(ApiError):
+        await make_rpc([USAGE], leads_first=True, leads_later=True, execute=execute).call_leader(5, GetUsage())
+    assert execute.await_count == 1
+    assert await make_rpc([USAGE], leads_first=True, execute=execute).call_leader(5, GetUsage()) == Usage(3, 4)
