@@ -29,6 +29,9 @@ REMOTE_TIMEOUT_S: Final = 3.0
 """Timeout for remote servers. It is short because a server that was just killed may still be listed."""
 HEALTH_REPEAT_S: Final = 2.0
 """A local health request is repeated after this time, because a jetstream_node that restarts may have dropped it."""
+PAGE_REPEAT_S: Final = LOCAL_TIMEOUT_S / 2
+"""The same for the jetstream_node's other pages. They can be slow, and a repetition then doubles the work."""
+_JETSTREAM_READS: Final = (*STREAM_ENDPOINTS, "GROUPZ", "STREAMZ")
 
 ACCOUNT_STATISTICS: Final = "ACCSTATZ"
 """Statistics for all accounts on a server. This request has no per-server subject, so it is always broadcast."""
@@ -150,9 +153,10 @@ class ServerQueryClient:
         timeout_s = LOCAL_TIMEOUT_S if target == self.local else REMOTE_TIMEOUT_S
         try:
             subject = f"$SYS.REQ.SERVER.{target.id}.{request_name}"
-            is_local_health = request_name == "HEALTHZ" and target == self.local
+            may_be_dropped = request_name in _JETSTREAM_READS and target == self.local
+            after_s = HEALTH_REPEAT_S if request_name == "HEALTHZ" else PAGE_REPEAT_S
             request = partial(self._link.request, subject, json.dumps(body).encode(), timeout_s=timeout_s)
-            payload = await (repeat_once(request, after_s=HEALTH_REPEAT_S) if is_local_health else request())
+            payload = await (repeat_once(request, after_s=after_s) if may_be_dropped else request())
         except (LinkLostError, LinkTimeoutError) as error:
             is_jetstream_down = isinstance(error, NoRespondersError) and request_name in STREAM_ENDPOINTS
             reason = "JetStream is not available" if is_jetstream_down else str(error)

@@ -110,7 +110,10 @@ def test_lost_link_reports_only_local_server() -> None:
 
 
 @pytest.mark.parametrize("answered", [0, 1], ids=["slow", "dropped"])
-def test_health_request_is_repeated_and_either_answer_counts(monkeypatch: pytest.MonkeyPatch, answered: int) -> None:
+@pytest.mark.parametrize("name", ["HEALTHZ", "JSZ", "RAFTZ", "GROUPZ", "STREAMZ"])
+def test_jetstream_request_is_repeated_and_either_answer_counts(
+    monkeypatch: pytest.MonkeyPatch, name: str, answered: int
+) -> None:
     class UnreliableLink(FakeLink):
         def __init__(self) -> None:
             super().__init__()
@@ -124,5 +127,6 @@ def test_health_request_is_repeated_and_either_answer_counts(monkeypatch: pytest
             return await super().request(subject, body, timeout_s=timeout_s)
 
     monkeypatch.setattr("services.monitor.system.client.HEALTH_REPEAT_S", 0.01)
-    [reply] = asyncio.run(asyncio.wait_for(ServerQueryClient(UnreliableLink(), IDENTITY).query("HEALTHZ"), 10))
+    monkeypatch.setattr("services.monitor.system.client.PAGE_REPEAT_S", 0.01)
+    [reply] = asyncio.run(asyncio.wait_for(ServerQueryClient(UnreliableLink(), IDENTITY).query(name), 10))
     assert reply.data == {"of": "N1"}
