@@ -261,6 +261,7 @@ def build_api(core: Core) -> Api:
         # Plaintext must not be written to the directory of an encrypted store.
         spool_directory=None if settings.options.encryption_key else settings.directory,
         max_payload=settings.max_payload,
+        has_gateway=core.nodes.local.has_gateway,
     )
     handlers = Handlers(
         StreamHandlers(store, assigner, core.rpc, core.info_builder, capacity, settings),

@@ -5,14 +5,18 @@ from __future__ import annotations
 import shutil
 from contextlib import AsyncExitStack
 
+import trio
+
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
+from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_superclusters import WAIT_S, Supercluster
 from tests.kit.servers import ServerKind
 
 __test__ = is_long_run()
 """These start up to six nodes each, so only `make faults` runs them."""
+INTEREST_LAG_S = 0.1
 
 
 async def test_streams_serve_on_both_sides_of_a_gateway_partition(fleet):
@@ -122,3 +126,30 @@ async def test_requests_to_a_nats_server_cluster_are_not_executed_here(fleet):
     assert "error" in await sites.api("b1", "STREAM.DELETE.S")
     assert await sites.publish("b1", "S", "2") == 2
     assert (await sites.api("a1", "STREAM.NAMES"))["streams"] == ["S"]
+
+
+async def test_restore_response_does_not_overtake_the_interest_in_its_subject(fleet):
+    """Messages cross a gateway from the dialer to the listener, and interest travels the other way."""
+    sites = Supercluster(fleet, A=2, B=1)
+    async with AsyncExitStack() as stack:
+        proxies = {
+            node: await stack.enter_async_context(fault_proxy_to(port)) for node, port in sites.gateway_ports.items()
+        }
+        sites.advertised = {node: proxy.port for node, proxy in proxies.items()}
+        sites.start("B", "A")
+        await sites.wait_for_group("A", "B")
+
+        async def release_interest() -> None:
+            await trio.sleep(INTEREST_LAG_S)
+            for proxy in proxies.values():
+                proxy.unblock(blackhole_existing=False)
+
+        for node in ("a1", "b1"):
+            async with jetstream_client(await sites.server(node), "app") as js, trio.open_nursery() as nursery:
+                await eventually(js.is_available, within_s=WAIT_S)
+                for proxy in proxies.values():
+                    proxy.block(BlockedDirection.TO_DIALER)
+                nursery.start_soon(release_interest)
+                started = await js.api("STREAM.RESTORE.S", config={"name": "S"}, state={})
+                response = await js.request(started["deliver_subject"], b"")
+                assert not response.header.startswith(b"NATS/1.0 503"), f"no responders on {node}"

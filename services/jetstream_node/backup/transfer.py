@@ -38,6 +38,8 @@ START_DELAY_S: Final = 0.1
 """Delay before the first chunk. A client that is already subscribed expects the API response first."""
 INTEREST_TIMEOUT_S: Final = 2.0
 """Time to wait for a client that subscribes only after reading the response, as the `nats` CLI does."""
+GATEWAY_DELAY_S: Final = 0.5
+"""Head start for the interest in an upload subject, which crosses a gateway on another connection than the response."""
 CHUNK_BYTES: Final = 1 << 20
 IN_MEMORY_BYTES: Final = 16 << 20
 _ACK_PREFIX: Final = "$JS.SNAPSHOT.ACK"
@@ -57,6 +59,7 @@ class BackupTransfers:
         incarnation: int,
         spool_directory: str | None,
         max_payload: int,
+        has_gateway: bool,
     ) -> None:
         self._store = store
         self._publisher = publisher
@@ -64,6 +67,7 @@ class BackupTransfers:
         self._log = log
         self._spool_directory = spool_directory
         self._max_payload = max_payload
+        self._has_gateway = has_gateway
         self.incarnation = incarnation
         """Unique to this run of the process. A restore does not outlive the incarnation that started it."""
         self._active: dict[str, trio.MemorySendChannel[Delivery]] = {}
@@ -184,7 +188,7 @@ class BackupTransfers:
 
     # Restore.
 
-    def receive(
+    async def receive(
         self, account: Account, name: str, on_received: Callable[[IO[bytes]], Awaitable[bytes]], *, client: ClientInfo
     ) -> str:
         """Start receiving a backup and return the upload subject.
@@ -198,6 +202,8 @@ class BackupTransfers:
         self._active[token] = sender
         # Subscribe before the client learns the subject.
         self._store.subscribe(subscriptions)
+        if self._has_gateway:
+            await trio.sleep(GATEWAY_DELAY_S)
         self._publisher.advise(account.number, backup_event("RESTORE_CREATE", client, name))
 
         async def run_transfer() -> None:

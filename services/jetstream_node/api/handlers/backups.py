@@ -114,7 +114,7 @@ class BackupHandlers:
             )
 
         client = parse_client(request.headers, account=account.name)
-        return RestoreStarted(self._backups.receive(account, config.name, on_received, client=client))
+        return RestoreStarted(await self._backups.receive(account, config.name, on_received, client=client))
 
     def _validate(self, account: Account, config: StreamConfig) -> StreamConfig:
         """Return the normalized configuration. Raise ApiError if the stream cannot be created at the moment."""
