@@ -139,7 +139,10 @@ async def test_unsigned_sentinel_is_not_delegated(shared_server: StartServer, di
     server = shared_server(PLAIN.config().replace("timeout: 30", "timeout: 2"))
     service, client = await start_service(server, dial), await dial(server)
     await client.send_connect(jwt=user_jwt(USER, AUTH))
-    await client.expect_err_and_close(VIOLATION)
+    # nats-server refuses only after the timeout, so its authentication timer can fire first.
+    errors = [VIOLATION, "Authentication Timeout"] if server.kind is ServerKind.NATS_SERVER else [VIOLATION]
+    assert await client.next_item() in [f"-ERR '{error}'\r\n".encode() for error in errors]
+    await client.expect_closed()
     await service.client.ping_pong()
 
 
