@@ -108,7 +108,7 @@ async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, flee
                     await js.ack(message)
                     consumed[stream] += 1
 
-    async with source.client() as old, source.client() as worker, target.client() as new:
+    async with source.client() as old, source.client() as worker:
         for stream in streams:
             await old.create_stream_when_ready(stream, num_replicas=3)
             await old.create_consumer(stream, "worker")
@@ -125,6 +125,8 @@ async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, flee
                 await eventually(lambda: "[3/20]" in killed.text(), within_s=120)
             print(output := (await migrate.run(within_s=900)).text)
         assert output.count("messages equal, sha256") == 20 and "warning" not in output
+    # A raw client answers no PING while it is idle, so one that waited for a long migration would be closed as stale.
+    async with source.client() as old, target.client() as new:
         for stream in streams:
             stored = (await new.state(stream))["messages"]
             assert stored == (await old.state(stream))["messages"] >= acked[stream] > count
