@@ -19,15 +19,21 @@ __test__ = is_long_run()
 INTEREST_LAG_S = 0.1
 
 
+async def start_behind_proxies(sites, stack):
+    """Start clusters A and B with a proxy before each gateway port, and return the proxies by node."""
+    proxies = {
+        node: await stack.enter_async_context(fault_proxy_to(port)) for node, port in sites.gateway_ports.items()
+    }
+    sites.advertised = {node: proxy.port for node, proxy in proxies.items()}
+    sites.start("B", "A")
+    await sites.wait_for_group("A", "B")
+    return proxies
+
+
 async def test_streams_serve_on_both_sides_of_a_gateway_partition(fleet):
     sites = Supercluster(fleet, A=3, B=3)
     async with AsyncExitStack() as stack:
-        proxies = {
-            node: await stack.enter_async_context(fault_proxy_to(port)) for node, port in sites.gateway_ports.items()
-        }
-        sites.advertised = {node: proxy.port for node, proxy in proxies.items()}
-        sites.start("B", "A")
-        await sites.wait_for_group("A", "B")
+        proxies = await start_behind_proxies(sites, stack)
         for node in ("a1", "b1"):
             await sites.create(node, node, num_replicas=3)
         await sites.wait_for_group("A", "B")
@@ -132,12 +138,7 @@ async def test_restore_response_does_not_overtake_the_interest_in_its_subject(fl
     """Messages cross a gateway from the dialer to the listener, and interest travels the other way."""
     sites = Supercluster(fleet, A=2, B=1)
     async with AsyncExitStack() as stack:
-        proxies = {
-            node: await stack.enter_async_context(fault_proxy_to(port)) for node, port in sites.gateway_ports.items()
-        }
-        sites.advertised = {node: proxy.port for node, proxy in proxies.items()}
-        sites.start("B", "A")
-        await sites.wait_for_group("A", "B")
+        proxies = await start_behind_proxies(sites, stack)
 
         async def release_interest() -> None:
             await trio.sleep(INTEREST_LAG_S)
