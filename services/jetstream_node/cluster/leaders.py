@@ -29,6 +29,11 @@ class Transferee(Struct, frozen=True):
     term: int
 
 
+class _StepDown(Struct, frozen=True):
+    at_ns: int
+    led_term: int
+
+
 class LeaderTracker:
     """The known leaders of this node's Raft groups.
 
@@ -42,30 +47,37 @@ class LeaderTracker:
         self._leader_lost_ns: int | None = None
         self._leaders: dict[int, tuple[int, int]] = {}
         self._offline_since: dict[int, int] = {}
-        self._stepped_down_at: dict[int, int] = {}
+        self._step_downs: dict[int, _StepDown] = {}
+        """Oldest first. An entry outlives the replica, because requests from before the step-down may still be queued."""
         self._terms: dict[int, int] = {}
         self._transferring: set[int] = set()
         self._signals = GroupSignals()
 
     def update(self, group: int, leader: int, *, term: int) -> None:
         """Record a group's leader, or 0 if it has none."""
-        self._terms[group] = term
+        previous_term, self._terms[group] = self.term(group), term
         previous = self._leaders.get(group, (0, 0))[0]
         if previous != leader:
             self._leaders[group] = leader, time.time_ns()
             self.elections_won += leader == self.local_id and term > 1
             if previous == self.local_id:
-                self._stepped_down_at[group] = time.time_ns()
+                self._record_step_down(group, previous_term)
                 self._transferring.discard(group)
             elif previous:
                 self._leader_lost_ns = time.monotonic_ns()
         self._signals.notify(group)
         self._on_change(group)
 
+    def _record_step_down(self, group: int, led_term: int) -> None:
+        now_ns, step_downs = time.time_ns(), self._step_downs
+        step_downs.pop(group, None)
+        step_downs[group] = _StepDown(now_ns, led_term)
+        while step_downs[oldest := next(iter(step_downs))].at_ns + HANDOFF_WINDOW_NS < now_ns:
+            del step_downs[oldest]
+
     def forget(self, group: int) -> None:
         """Drop the state of a group that this node has left."""
         self._leaders.pop(group, None)
-        self._stepped_down_at.pop(group, None)
         self._terms.pop(group, None)
         self._on_change(group)
         self._transferring.discard(group)
@@ -123,8 +135,14 @@ class LeaderTracker:
         """Return whether this node has just stepped down to leave the group to `peers`. Their leader will not contact it."""
         return self.local_id not in peers and not self.leader_of(group) and self._recently_stepped_down(group)
 
+    def successor_term(self, group: int) -> int:
+        """Return the term that follows this node's leadership of a group that it `has_left`."""
+        return self._step_downs[group].led_term + 1
+
     def _recently_stepped_down(self, group: int) -> bool:
-        return not self.is_leader(group) and time.time_ns() < self._stepped_down_at.get(group, 0) + HANDOFF_WINDOW_NS
+        step_down = self._step_downs.get(group)
+        is_recent = step_down is not None and time.time_ns() < step_down.at_ns + HANDOFF_WINDOW_NS
+        return is_recent and not self.is_leader(group)
 
     async def wait_for_leader(self, group: int, *, timeout_s: float) -> int:
         """Wait until the group has a leader and return its ID, or 0 on timeout."""

@@ -252,7 +252,7 @@ class Reconciler:
     async def wait_serving(self, group: int, *, timeout_s: float) -> None:
         """Wait until this node serves the stream with its current configuration.
 
-        Raise ApiError on failure or timeout.
+        Raise ApiError on failure or timeout, or if the stream leaves this node.
         """
         assignment = self._machine.by_group.get(group)
         if assignment is None:
@@ -267,7 +267,9 @@ class Reconciler:
 
         def is_done() -> bool:
             is_withheld = replica.is_open and self._is_disabled(group)
-            return is_serving() or is_withheld or bool(replica.open_error) or group not in self._machine.by_group
+            current = self._machine.by_group.get(group)
+            is_gone = current is None or self._leaders.local_id not in current.hosts
+            return is_serving() or is_withheld or bool(replica.open_error) or is_gone
 
         await self._signals.wait_for(group, is_done, timeout_s=timeout_s)
         if replica.open_error:

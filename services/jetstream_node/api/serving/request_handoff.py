@@ -95,7 +95,9 @@ class RequestHandoff(Generic[Request]):
         deferred_ns, request = self._deferred.pop(key, (0, None))
         if request is not None and now_ns < deferred_ns + RETENTION_NS:
             return request
-        self._notices[key] = now_ns, term
+        # Two former leaders may send a notice. Only the later term can be current.
+        _, known_term = self._notices.pop(key, (0, 0))
+        self._notices[key] = now_ns, max(term, known_term)
         _evict(self._notices, now_ns)
         return None
 

@@ -130,9 +130,17 @@ class RequestRouter:
                 continue
             if was_leaderless and endpoint.fails_after_election:
                 raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
-            if stream is not None:
-                await self._reconciler.wait_serving(group, timeout_s=TIMEOUT_S)
-            return True
+            return stream is None or await self._wait_serving(stream)
+
+    async def _wait_serving(self, stream: Stream) -> bool:
+        """Wait until this node serves the stream. Return False if the stream has moved to other nodes instead."""
+        try:
+            await self._reconciler.wait_serving(stream.group, timeout_s=TIMEOUT_S)
+        except ApiError:
+            if self.local_id in stream.assignment.hosts:
+                raise
+            return False
+        return True
 
     async def confirm_meta_leadership(self) -> bool:
         """Confirm leadership with a quorum. A partitioned leader could report an existing stream as missing."""
@@ -186,7 +194,7 @@ class RequestRouter:
         """
         stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
         if stream is not None and self._leaders.has_left(stream.group, stream.assignment.peers):
-            return [Transferee(host, self._leaders.term(stream.group) + 1) for host in stream.assignment.hosts]
+            return [Transferee(host, self._leaders.successor_term(stream.group)) for host in stream.assignment.hosts]
         transferee = self._leaders.transferee(self._group(account, endpoint, args))
         return [] if transferee is None else [transferee]
 
@@ -212,6 +220,9 @@ class RequestRouter:
         return False
 
     def _group(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> int:
-        """Return the stream's group if this node hosts the stream, otherwise the meta group."""
+        """Return the stream's group if this node hosts the stream or has just led it, otherwise the meta group."""
         stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-        return META if stream is None or self._leaders.local_id not in stream.assignment.hosts else stream.group
+        if stream is None:
+            return META
+        is_involved = self.local_id in stream.assignment.hosts or self._leaders.is_transferring(stream.group)
+        return stream.group if is_involved else META

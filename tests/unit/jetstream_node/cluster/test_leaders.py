@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import time
+from unittest.mock import patch
+
 import trio
 import trio.testing
 
-from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker, Transferee
+from services.jetstream_node.cluster.leaders import HANDOFF_WINDOW_NS, TRANSFER_TIMEOUT_S, LeaderTracker, Transferee
 
 
 async def test_offline_node_is_not_leader() -> None:
@@ -46,6 +49,17 @@ async def test_former_leader_knows_transferee() -> None:
     assert leaders.transferee(7) is None
     leaders.update(7, 2, term=5)
     assert leaders.transferee(7) == Transferee(2, 5)
+
+
+def test_step_down_is_remembered_for_the_handoff_window() -> None:
+    leaders = LeaderTracker(1)
+    with patch.object(time, "time_ns") as clock:
+        for group, now_ns in ((7, 1), (8, HANDOFF_WINDOW_NS), (9, HANDOFF_WINDOW_NS + 2)):
+            clock.return_value = now_ns
+            leaders.update(group, 1, term=4)
+            leaders.update(group, 0, term=4)
+            leaders.forget(group)
+        assert [leaders.has_left(group, peers=[2]) for group in (7, 8, 9)] == [False, True, True]
 
 
 async def test_wait_for_leader_blocks_during_transfer(autojump_clock: trio.testing.MockClock) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from services.jetstream_node.api.serving.request_handoff import (
     ENTRIES_MAX,
     REQUEST_BYTES_MAX,
@@ -31,6 +33,14 @@ def test_notice_may_precede_request() -> None:
     assert handoff.on_notice(KEY, 5, 1) is None
     assert handoff.defer(KEY, "request", 2) == 5
     assert handoff.defer(KEY, "request", 3) == 0
+
+
+@pytest.mark.parametrize("terms", [(4, 5), (5, 4)])
+def test_notice_of_the_latest_former_leader_counts(terms: tuple[int, int]) -> None:
+    handoff: RequestHandoff[str] = RequestHandoff()
+    for term in terms:
+        handoff.on_notice(KEY, term, 1)
+    assert handoff.defer(KEY, "request", 2) == 5
 
 
 def test_expired_request_is_not_resumed() -> None:
