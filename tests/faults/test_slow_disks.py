@@ -114,6 +114,25 @@ async def test_nodes_that_share_a_slow_disk_keep_their_work(tmp_path: Path) -> N
         await consistently(is_served, for_s=2, what="slow answers")
 
 
+async def test_leader_that_recovers_last_from_a_shared_stall_keeps_its_work_for_a_while(tmp_path: Path) -> None:
+    async with cluster_led_by_n1(tmp_path) as cluster, cluster.client("n1") as js, publishing(cluster.servers["n2"]):
+        for disk in cluster.disks.values():
+            disk.set_delay(300)
+        for server in cluster.servers.values():
+            await eventually(lambda server=server: STALLED in server.log_text(), within_s=20, what="a warning")
+        for name in ("n2", "n3"):
+            cluster.disks[name].set_delay(0)
+        for name in ("n2", "n3"):
+            await wait_healthy(cluster.servers[name])
+
+        async def is_served_by_n1() -> bool:
+            await js.publish("S.b")
+            return (await js.api("STREAM.INFO.S"))["cluster"]["leader"] == "n1"
+
+        await consistently(is_served_by_n1, for_s=2, what="acks from the same leader")
+        await cluster.wait_for_new_leader("S", via="n3", excluding=["n1"])
+
+
 async def test_standalone_server_reports_a_hung_disk_and_acknowledges_afterwards(tmp_path: Path) -> None:
     disk, config = SlowDisk(tmp_path / "store"), f'jetstream {{ store_dir: "{tmp_path}/store" }}\n{MONITORING}'
     async with (

@@ -46,6 +46,7 @@ class Membership:
         self._changed = trio.Event()
         self._warned: set[str] = set()
         self._online_since_ns: dict[int, int] = {}
+        self._stalled_at: dict[int, float] = {}
         self._conflict = ""
         self.waiting_for = ""
         """Set while this node may still join another cluster's meta group. A first stream would prevent that."""
@@ -68,6 +69,12 @@ class Membership:
     def peers(self) -> dict[int, Announcement]:
         """Return the latest announcement of every other node, including offline ones."""
         return self._roster.peers()
+
+    def nodes_without_stall(self, *, for_s: float) -> set[int]:
+        """Return the online nodes whose disk is not stalled, except for peers that recovered within `for_s`."""
+        since = trio.current_time() - for_s
+        working = (node.node_id for node in self.online_nodes() if not node.is_stalled)
+        return {node_id for node_id in working if self._stalled_at.get(node_id, -math.inf) < since}
 
     def update_local(self, local: Announcement) -> None:
         """Set the content of this node's next announcement."""
@@ -120,6 +127,8 @@ class Membership:
             )
         before = self._roster.peers().get(announcement.node_id)
         was_online = self.is_online(announcement.node_id)
+        if before is not None and before.is_stalled:
+            self._stalled_at[announcement.node_id] = trio.current_time()
         if self._roster.update(announcement, time.monotonic_ns()):
             self._changed.set()
             if before is None:

@@ -20,6 +20,8 @@ STALL_S: Final = 1.0
 """A disk that has delayed the stream worker for this long is slow or hung."""
 SETTLE_S: Final = 0.25
 """Interval of the checks during a stall. Nodes that share the disk announce their own stall before the first one."""
+RECOVERY_S: Final = 10.0
+"""A peer takes over no sooner than this after its own stall. Nodes that share the disk recover one after another."""
 TRANSFER_INTERVAL_S: Final = 2.0
 """Interval between attempts to hand over one group."""
 
@@ -79,7 +81,7 @@ class DiskStallWatch:
 
     def _hand_over(self) -> None:
         """Give up the groups that work without this node. The others are better served late than not at all."""
-        responsive = {node.node_id for node in self._nodes.online_nodes() if not node.is_stalled}
+        responsive = self._nodes.nodes_without_stall(for_s=RECOVERY_S)
         members: dict[int, Collection[int]] = {
             group: assignment.peers
             for group, assignment in self._machine.by_group.items()
