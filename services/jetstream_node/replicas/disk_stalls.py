@@ -18,8 +18,10 @@ from services.shared.telemetry.log import Logger
 
 STALL_S: Final = 1.0
 """A disk that has delayed the stream worker for this long is slow or hung."""
-SETTLE_S: Final = 0.25
-"""Interval of the checks during a stall. Nodes that share the disk announce their own stall before the first one."""
+HAND_OVER_S: Final = 3.0
+"""A shorter stall only delays publishes, while a handover fails some. Nodes that share the disk have announced their own
+stall by then."""
+CHECK_INTERVAL_S: Final = 0.25
 RECOVERY_S: Final = 10.0
 """A peer takes over no sooner than this after its own stall. Nodes that share the disk recover one after another."""
 TRANSFER_INTERVAL_S: Final = 2.0
@@ -66,10 +68,10 @@ class DiskStallWatch:
                 await trio.sleep(STALL_S - stalled_s)
             self._log.warn(f"JetStream: {describe_stall(stalled_s)}")
             self._announce(is_stalled=True)
-            await trio.sleep(SETTLE_S)
-            while self._stalled_s() >= STALL_S:
-                self._hand_over()
-                await trio.sleep(SETTLE_S)
+            while (stalled_s := self._stalled_s()) >= STALL_S:
+                if stalled_s >= HAND_OVER_S:
+                    self._hand_over()
+                await trio.sleep(CHECK_INTERVAL_S)
             self._log.info("JetStream: streams are no longer stalled")
             self._announce(is_stalled=False)
             self._reconciler.yield_groups(frozenset())
