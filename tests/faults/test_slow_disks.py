@@ -133,6 +133,27 @@ async def test_leader_that_recovers_last_from_a_shared_stall_keeps_its_work_for_
         await cluster.wait_for_new_leader("S", via="n3", excluding=["n1"])
 
 
+async def test_leader_keeps_its_work_through_a_short_stall(tmp_path: Path) -> None:
+    async with cluster_led_by_n1(tmp_path) as cluster, cluster.client("n1") as js:
+
+        async def is_acknowledged() -> bool:
+            return "seq" in await js.publish("S.b")
+
+        async def stall_once() -> None:
+            cluster.disks["n1"].set_delay(HUNG_MS)
+            await eventually(lambda: STALLED in cluster.servers["n1"].log_text(), what="a warning")
+            await consistently(lambda: reports_stall(cluster.servers["n1"]), for_s=0.5, what="a report of the disk")
+            cluster.disks["n1"].set_delay(0)
+
+        # After a slow fsync, WAL writes run in the background, so the leader keeps sending heartbeats.
+        cluster.disks["n1"].set_delay(30)
+        await is_acknowledged()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stall_once)
+            await consistently(is_acknowledged, for_s=3, what="an ack for each publish")
+        assert (await js.api("STREAM.INFO.S"))["cluster"]["leader"] == "n1"
+
+
 async def test_standalone_server_reports_a_hung_disk_and_acknowledges_afterwards(tmp_path: Path) -> None:
     disk, config = SlowDisk(tmp_path / "store"), f'jetstream {{ store_dir: "{tmp_path}/store" }}\n{MONITORING}'
     async with (

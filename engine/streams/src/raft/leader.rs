@@ -258,6 +258,8 @@ impl Replica {
         let heartbeats = if members.all().all(alive) { QUIESCE_HEARTBEATS } else { DEGRADED_QUIESCE_HEARTBEATS };
         ctx.now_ns > leader_state.last_active_ns + heartbeats * ctx.settings.heartbeat_ns
             && self.commit == last
+            // `Quiesce` would wait for this node's write, and the followers would meanwhile miss the heartbeats.
+            && self.stable == last
             && leader_state.reads.is_empty()
             && leader_state.transferee.is_none()
             && members.is_final()

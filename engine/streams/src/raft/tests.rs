@@ -138,6 +138,21 @@ fn stalled_disks_delay_commits_but_cause_no_election() {
 }
 
 #[test]
+fn leader_keeps_sending_heartbeats_while_only_its_own_disk_is_stalled() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    let term = cluster.nodes[leader].term(7);
+    cluster.nodes[leader].files().is_stalled = true;
+    cluster.commit(7, b"durable on the followers");
+    cluster.run(3000);
+    cluster.nodes[leader].files().is_stalled = false;
+    cluster.run(1000);
+    assert_eq!((cluster.leader(7), cluster.nodes[leader].term(7)), (leader, term));
+}
+
+#[test]
 fn nodes_that_pause_together_keep_their_leader() {
     for is_idle in [false, true] {
         let mut cluster = Cluster::new(3);
