@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 
@@ -51,6 +52,10 @@ def build(tmp_path):
 def add_stream(name, *flags, **options):
     nats("stream", "add", name, f"--subjects={name}", "--defaults", *flags, **options)
     nats("publish", "--jetstream", name, "kept", **options)
+
+
+def test_script_needs_only_the_standard_library():
+    assert "--rollback" in run(sys.executable, "-IS", ROLLING_UPGRADE, "--help")
 
 
 def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):

@@ -84,9 +84,9 @@ JSON_READERS: Final = (
     "services/shared/engine/",
     "services/shared/wire/json_text.py",
     "services/supervisor/status/readiness.py",
-    # These read the tool's own journal, or the output of a program that the operator named.
+    # These read the tool's own journal, or the output of a program or node that the operator named.
     "services/tools/migrate/journal.py",
-    "services/tools/upgrade/",
+    "services/tools/upgrade/",  # must run without msgspec
 )
 
 

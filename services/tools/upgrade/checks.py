@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from typing import NamedTuple, TypedDict
 
-from services.shared.wire.untrusted_json import parse_json
 from services.tools.probe import Response
 
 
@@ -50,7 +50,7 @@ class Tolerances(NamedTuple):
 def parse_verdict(response: Response) -> Verdict:
     """Parse a `/safe-to-stop` response. An unexpected response yields a verdict with `error` set."""
     if response.status in (200, 503) and '"would_lose_quorum"' in response.text:
-        verdict: Verdict = parse_json(response.text.encode())
+        verdict: Verdict = json.loads(response.text)
         return verdict
     missing = "the node has no /safe-to-stop endpoint; this release cannot be upgraded node by node"
     error = missing if response.status == 404 else response.text[:200] or f"status {response.status}"
