@@ -22,7 +22,7 @@ HAND_OVER_S: Final = 3.0
 """A shorter stall only delays publishes, while a handover fails some. Nodes that share the disk have announced their own
 stall by then."""
 CHECK_INTERVAL_S: Final = 0.25
-RECOVERY_S: Final = 10.0
+PEER_COOLDOWN_S: Final = 10.0
 """A peer takes over no sooner than this after its own stall. Nodes that share the disk recover one after another."""
 TRANSFER_INTERVAL_S: Final = 2.0
 """Interval between attempts to hand over one group."""
@@ -83,7 +83,7 @@ class DiskStallWatch:
 
     def _hand_over(self) -> None:
         """Give up the groups that work without this node. The others are better served late than not at all."""
-        responsive = self._nodes.nodes_without_stall(for_s=RECOVERY_S)
+        responsive = self._nodes.nodes_without_stall(for_s=PEER_COOLDOWN_S)
         members: dict[int, Collection[int]] = {
             group: assignment.peers
             for group, assignment in self._machine.by_group.items()
