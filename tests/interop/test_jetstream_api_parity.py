@@ -21,11 +21,15 @@ TRANSIENT_ERROR = b"error creating store for stream"
 """nats-server occasionally returns this when a stream is created right after another was deleted."""
 _API_STATS = re.compile(r'(?<="total":)(\d+),"errors":(\d+)')
 _ZERO_TIME = '"0001-01-01T00:00:00Z"'
+_ORIGIN_CONTACT = re.compile(r'"active":-?\d+(,"error":\{[^{}]*\})?')
+"""A new mirror or source contacts its origin in the background, so the response to its creation may show the outcome."""
 
 
 def normalize(text: str, retries: int) -> Any:
     """Mask values that vary between runs and subtract retries from the API counters. Field order is preserved."""
     text = _API_STATS.sub(lambda found: f'{int(found[1]) - retries},"errors":{int(found[2]) - retries}', text)
+    if '"did_create":true' in text:
+        text = _ORIGIN_CONTACT.sub('"active":"varies"', text)
     masked = _VARYING.sub(lambda found: found[0] if found[0] == _ZERO_TIME else '"varies"', text)
     try:
         return json.loads(masked, object_pairs_hook=list)
@@ -66,3 +70,10 @@ async def test_api_responses_match_nats_server(name: str) -> None:
     ]
     if mismatches:
         pytest.fail(f"{len(mismatches)} of {len(table)} responses differ:\n" + "\n".join(mismatches))
+
+
+def test_only_a_creation_may_differ_in_its_contact_with_the_origin() -> None:
+    before = '{"mirror":{"name":"NONE","lag":0,"active":-1}%s}'
+    after = '{"mirror":{"name":"NONE","lag":0,"active":-1,"error":{"code":404,"err_code":10059}}%s}'
+    assert normalize(before % ',"did_create":true', 0) == normalize(after % ',"did_create":true', 0)
+    assert normalize(before % "", 0) != normalize(after % "", 0)
