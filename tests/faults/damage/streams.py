@@ -12,7 +12,7 @@ import trio
 
 from tests.faults.damage.cells import StreamPlan
 from tests.faults.damage.nodes import DAMAGED, REQUEST_S, SETTLE_S, ask, insist
-from tests.kit.direct_gets import try_exchange
+from tests.kit.direct_gets import STALE, try_exchange
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.raw_client import Message
@@ -131,7 +131,7 @@ class Reading:
     method: str
     found: dict[int, bytes] = field(default_factory=dict)
     denied: set[int] = field(default_factory=set)
-    """Messages that were skipped or said not to exist."""
+    """Messages that were skipped or said not to exist. An answer that is marked as stale may lack the newest ones."""
 
     @property
     def open(self) -> list[int]:
@@ -178,7 +178,7 @@ async def read_with_direct_gets(js: JetStreamClient, reading: Reading) -> None:
         answer = await try_exchange(
             js, f"$JS.API.DIRECT.GET.{reading.ledger.name}", b'{"seq": %d}' % seq, within_s=REQUEST_S
         )
-        if answer and answer.header.startswith(b"NATS/1.0 404"):
+        if answer and answer.header.startswith(b"NATS/1.0 404") and STALE not in answer.header:
             reading.denied.add(seq)
         elif answer and answer.payload:
             reading.found[seq] = answer.payload
@@ -196,7 +196,8 @@ async def read_with_batch_get(js: JetStreamClient, reading: Reading) -> None:
             if message.subject != reply:
                 continue
             if not (message.payload and (seq := _SEQUENCE.search(message.header))):
-                if message.header.startswith(b"NATS/1.0 404") or b"Nats-Num-Pending: 0\r\n" in message.header:
+                is_end = message.header.startswith(b"NATS/1.0 404") or b"Nats-Num-Pending: 0\r\n" in message.header
+                if is_end and STALE not in message.header:
                     reading.deny_up_to(float("inf"))
                 return
             reading.found[int(seq[1])] = message.payload
