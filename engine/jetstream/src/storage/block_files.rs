@@ -15,7 +15,9 @@ use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCa
 use super::background::Background;
 use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
 use super::erase_journal;
+use super::failures::Failures;
 use super::file_cache::{FileCache, FileKey};
+use super::file_system::copy_up;
 use super::page_cache::{self, Loads};
 use super::wal_files::WAL_DIRECTORY;
 use natsfleet_driver::sys::lock;
@@ -65,6 +67,7 @@ pub(crate) struct BlockFiles {
     /// Yields the checkpoint that is being written in the background.
     checkpoint: Option<Receiver<CheckpointWrites>>,
     loads: Loads,
+    failures: Failures,
 }
 
 fn to_storage_error(error: &io::Error) -> StorageError {
@@ -116,7 +119,7 @@ impl BlockFiles {
     pub(crate) fn open_missing(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> Self {
         let mut files = Self::read_only(directory, keys);
         (files.open, files.number, files.is_writable) = (Arc::clone(open), lock(open).next_id(), true);
-        files.presence = Presence::Missing;
+        (files.presence, files.failures) = (Presence::Missing, lock(open).failures());
         files
     }
 
@@ -134,9 +137,11 @@ impl BlockFiles {
 
     /// Opens a directory that exists durably and that no stream is using.
     pub(crate) fn attach(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
+        copy_up(&directory)?;
         let number = lock(open).next_id();
         let mut files = Self::read_only(directory, keys);
         (files.open, files.number, files.is_writable) = (Arc::clone(open), number, true);
+        files.failures = lock(open).failures();
         if files.keys.is_authenticated() {
             erase_journal::replay(&files.directory, |name| files.open_file(name, false))?;
         }
@@ -158,6 +163,7 @@ impl BlockFiles {
             erased,
             checkpoint: None,
             loads: Loads::default(),
+            failures: Failures::default(),
         }
     }
 
@@ -215,7 +221,7 @@ impl BlockFiles {
             Ok(()) => fs::rename(&temp_path, path)?,
             Err(error) => {
                 // Free the space of the partial file.
-                let _removed = fs::remove_file(&temp_path);
+                self.failures.remove_file(&temp_path);
                 if error.kind() != io::ErrorKind::StorageFull || !may_overwrite {
                     return Err(error);
                 }
@@ -415,7 +421,7 @@ impl BlockStorage for BlockFiles {
         }
         writes.superseded_files().for_each(|name| self.close_cached(name));
         let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
-        (files.is_writable, files.writes_checkpoint) = (self.is_writable, true);
+        (files.is_writable, files.writes_checkpoint, files.failures) = (self.is_writable, true, self.failures.clone());
         let (sender, receiver) = mpsc::sync_channel(1);
         self.checkpoint = Some(receiver);
         self.background().write_checkpoint(self.group, move || {

@@ -9,6 +9,7 @@ use natsfleet_streams::store::FileName;
 use natsfleet_streams::wal::read_u64;
 
 use super::encryption::{EncryptedFile, FileId, Keys};
+use super::file_system::is_layered;
 use super::fingerprint::{Fingerprint, Identity};
 use super::manifest::Manifest;
 
@@ -64,8 +65,11 @@ pub(super) fn check(directory: &Path, group: u32, keys: &Keys, manifest: &mut Ma
     };
     let fingerprint = |slot| Fingerprint::of(&directory.join(FileName::State(slot).to_string()));
     let current = SeenFiles { directory: found.identity, states: [fingerprint(0)?, fingerprint(1)?] };
-    if seen.is_some_and(|seen| current.replaces(&seen)) {
-        return Ok(Finding::Directory(format!("streams/{group} was replaced")));
+    if let Some(seen) = seen.filter(|seen| current.replaces(seen)) {
+        // An overlay of different file systems numbers a directory anew whenever the kernel has dropped it from its cache.
+        if !(current.directory.has_creation_time_of(seen.directory) && is_layered(directory)?) {
+            return Ok(Finding::Directory(format!("streams/{group} was replaced")));
+        }
     }
     if seen == Some(current) {
         return Ok(Finding::Intact);

@@ -13,7 +13,9 @@ use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageErro
 use super::block_files::{create_directory, sync_directory, BlockFiles};
 use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
+use super::failures::Failures;
 use super::file_cache::FileCache;
+use super::file_system::is_layered;
 use super::manifest::SharedManifest;
 use natsfleet_driver::sys::lock;
 
@@ -26,6 +28,7 @@ pub(crate) struct StreamDirs {
     /// One for each stream worker.
     caches: Vec<Arc<Mutex<FileCache>>>,
     manifest: SharedManifest,
+    failures: Failures,
 }
 
 /// Returns which of `workers` stream workers a group belongs to. Groups have consecutive IDs.
@@ -42,13 +45,14 @@ fn remove(directory: &Path) -> io::Result<()> {
 
 impl StreamDirs {
     pub(crate) fn new(directory: &Path, keys: Keys, manifest: SharedManifest, workers: usize) -> Self {
-        let whole = FileCache::default();
+        let (whole, failures) = (FileCache::default(), lock(&manifest).failures());
         Self {
             streams: directory.join("streams"),
             quarantine: directory.join("quarantine"),
             keys,
-            caches: (0..workers).map(|_| Arc::new(Mutex::new(whole.part(workers)))).collect(),
+            caches: (0..workers).map(|_| Arc::new(Mutex::new(whole.part(workers, failures.clone())))).collect(),
             manifest,
+            failures,
         }
     }
 
@@ -72,6 +76,46 @@ impl StreamDirs {
     /// Returns the directory that holds the old files during a replacement.
     fn former(&self, group: u32) -> PathBuf {
         self.streams.join(format!("{group}.former"))
+    }
+
+    /// Returns the directory in which the files of one that cannot be renamed are collected.
+    fn lifting(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.lifting"))
+    }
+
+    /// Returns the name of that directory once it is complete.
+    fn lifted(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.lifted"))
+    }
+
+    /// Renames a stream's directory. An overlay refuses that for one from a lower layer, so its files are first linked
+    /// into a new directory, which takes its place.
+    fn move_away(&self, group: u32, target: &Path) -> io::Result<()> {
+        let (current, lifting) = (self.path(group), self.lifting(group));
+        match fs::rename(&current, target) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices && is_layered(&current)? => {}
+            renamed => return renamed,
+        }
+        remove(&lifting)?;
+        create_directory(&lifting)?;
+        for entry in fs::read_dir(&current)? {
+            let name = entry?.file_name();
+            fs::hard_link(current.join(&name), lifting.join(&name))?;
+        }
+        sync_directory(&lifting)?;
+        fs::rename(lifting, self.lifted(group))?;
+        self.finish_lift(group)?;
+        fs::rename(current, target)
+    }
+
+    /// Puts a complete new directory in the place of the one that could not be renamed, also after a crash.
+    fn finish_lift(&self, group: u32) -> io::Result<()> {
+        if self.lifted(group).try_exists()? {
+            sync_directory(&self.streams)?;
+            remove(&self.path(group))?;
+            fs::rename(self.lifted(group), self.path(group))?;
+        }
+        Ok(())
     }
 
     /// Lists the groups that have files on disk.
@@ -146,12 +190,14 @@ impl StreamDirs {
     /// Removes a partly received snapshot.
     pub(crate) fn abort_snapshot(&self, group: u32) {
         // Leftovers are removed by the next snapshot or restart.
-        let _removed = remove(&self.incoming(group));
+        self.failures.note(&self.incoming(group), "removed", remove(&self.incoming(group)));
     }
 
     /// Opens a stream's directory, creating it if necessary.
     pub(crate) fn open(&self, group: u32) -> io::Result<BlockFiles> {
         let (current, former) = (self.path(group), self.former(group));
+        self.finish_lift(group)?;
+        remove(&self.lifting(group))?;
         if former.exists() && !current.exists() {
             fs::rename(&former, &current)?;
         }
@@ -164,7 +210,8 @@ impl StreamDirs {
     /// `sync` once before.
     pub(crate) fn open_lazily(&self, group: u32) -> io::Result<BlockFiles> {
         let current = self.path(group);
-        if self.former(group).try_exists()? || self.incoming(group).try_exists()? {
+        let is_lifting = self.lifting(group).try_exists()? || self.lifted(group).try_exists()?;
+        if is_lifting || self.former(group).try_exists()? || self.incoming(group).try_exists()? {
             self.open(group)
         } else if current.try_exists()? {
             BlockFiles::attach(current, self.keys.clone(), self.cache(group))
@@ -199,9 +246,13 @@ impl StreamDirs {
         remove(&former)?;
         self.forget(group);
         if current.exists() {
-            fs::rename(&current, &former)?;
+            self.move_away(group, &former)?;
         }
-        fs::rename(self.incoming(group), &current).inspect_err(|_| drop(fs::rename(&former, &current)))?;
+        fs::rename(self.incoming(group), &current).inspect_err(|_| {
+            if former.exists() {
+                self.failures.note(&former, "moved back", fs::rename(&former, &current));
+            }
+        })?;
         BlockFiles::open(current, self.keys.clone(), self.cache(group))
     }
 
@@ -224,7 +275,7 @@ impl StreamDirs {
         create_directory(&self.path(group))?;
         let target = self.prepare_quarantine(group, reason)?;
         self.forget(group);
-        fs::rename(self.path(group), &target)?;
+        self.move_away(group, &target)?;
         sync_directory(&self.quarantine)?;
         sync_directory(&self.streams)?;
         Ok(target)
@@ -256,7 +307,9 @@ impl StreamDirs {
     /// Removes all directories of a deleted stream. Returns true if it had any, and so needs `sync_discards`.
     pub(crate) fn discard(&self, group: u32) -> io::Result<bool> {
         let mut existed = lock(&self.manifest).forget_stream(group);
-        for directory in [self.incoming(group), self.former(group), self.path(group)] {
+        for directory in
+            [self.lifting(group), self.lifted(group), self.incoming(group), self.former(group), self.path(group)]
+        {
             existed |= directory.try_exists()?;
             remove(&directory)?;
         }
@@ -325,6 +378,26 @@ mod tests {
         fs::rename(dirs.path(7), dirs.former(7)).unwrap();
         assert_eq!(state(&dirs.open(7).unwrap()), 3);
         assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn crash_while_a_directory_is_lifted_keeps_its_files() {
+        let (_temp, dirs) = setup("lift");
+        dirs.abort_snapshot(7);
+        fs::create_dir(dirs.lifting(7)).unwrap();
+        assert_eq!(state(&dirs.open_lazily(7).unwrap()), 3);
+        fs::rename(dirs.path(7), dirs.lifted(7)).unwrap();
+        fs::create_dir(dirs.path(7)).unwrap();
+        assert_eq!(state(&dirs.open_lazily(7).unwrap()), 3);
+        assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn snapshot_that_cannot_be_removed_is_noted() {
+        let (_temp, dirs) = setup("noted");
+        fs::write(dirs.incoming(8), b"no directory").unwrap();
+        dirs.abort_snapshot(8);
+        assert!(dirs.failures.take()[0].contains("8.incoming cannot be removed: Not a directory"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use natsfleet_streams::store::{FileName, IndexCache};
 
 use super::background::Background;
 use super::encryption::EncryptedFile;
+use super::failures::Failures;
 
 /// The limit on loaded indexes until the control plane sets one, and in the offline tools.
 const INDEX_CACHE_BYTES: usize = 64 << 20;
@@ -33,6 +34,7 @@ pub(crate) struct FileCache {
     clock: u64,
     background: Arc<Background>,
     indexes: IndexCache,
+    failures: Failures,
 }
 
 impl Default for FileCache {
@@ -46,15 +48,16 @@ impl Default for FileCache {
             clock: 0,
             background: Arc::default(),
             indexes: IndexCache::new(INDEX_CACHE_BYTES),
+            failures: Failures::default(),
         }
     }
 }
 
 impl FileCache {
     /// Returns one of `count` caches that divide this one's capacity, and share its threads and its limit on indexes.
-    pub(super) fn part(&self, count: usize) -> Self {
+    pub(super) fn part(&self, count: usize, failures: Failures) -> Self {
         let (capacity, background, indexes) = ((self.capacity / count).max(2), self.background(), self.index_cache());
-        Self { files: BTreeMap::new(), capacity, clock: 0, background, indexes }
+        Self { files: BTreeMap::new(), capacity, clock: 0, background, indexes, failures }
     }
 
     /// Returns a unique, increasing ID.
@@ -65,6 +68,10 @@ impl FileCache {
 
     pub(super) fn background(&self) -> Arc<Background> {
         Arc::clone(&self.background)
+    }
+
+    pub(super) fn failures(&self) -> Failures {
+        self.failures.clone()
     }
 
     pub(super) fn index_cache(&self) -> IndexCache {

@@ -13,6 +13,12 @@ pub(super) struct Identity {
     created: Option<SystemTime>,
 }
 
+impl Identity {
+    pub(super) fn has_creation_time_of(self, other: Self) -> bool {
+        self.created.is_some() && self.created == other.created
+    }
+}
+
 /// Identifies a file's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fingerprint {

@@ -23,7 +23,10 @@ use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 
 use super::block_files::{sync_directory, FILE_MODE};
 use super::checkpoint_files::{CheckpointNumbers, SeenFiles};
+use super::failures::Failures;
+use super::file_system::overwrite_in_place;
 use super::fingerprint::is_linked;
+use super::reserve::allocate;
 
 const FILE: &str = "manifest";
 const HEADER_BYTES: usize = 64;
@@ -54,6 +57,7 @@ pub(crate) struct Manifest {
     is_damaged: bool,
     is_unsynced: bool,
     syncing: Option<JoinHandle<()>>,
+    failures: Failures,
 }
 
 fn seal<const BYTES: usize>(fields: &[&[u8]]) -> [u8; BYTES] {
@@ -89,6 +93,7 @@ impl Manifest {
             is_damaged: false,
             is_unsynced: false,
             syncing: None,
+            failures: Failures::default(),
         };
         let Some(stored) = stored else { return Ok(manifest) };
         let header = stored.get(..HEADER_BYTES).filter(|header| is_sealed(header));
@@ -110,6 +115,11 @@ impl Manifest {
                 self.is_damaged = true;
             }
         }
+    }
+
+    /// Returns where all parts of the store note their failed removals.
+    pub(crate) fn failures(&self) -> Failures {
+        self.failures.clone()
     }
 
     /// Returns a message if the file was found damaged since the last call.
@@ -207,6 +217,11 @@ impl Manifest {
         let put = |path: &Path, create: bool| {
             let mut options = OpenOptions::new();
             let file = options.read(true).write(true).create(create).truncate(false).mode(FILE_MODE).open(path)?;
+            if create {
+                // Without an allocation, btrfs keeps a small file among its metadata, and cannot overwrite it there.
+                overwrite_in_place(&file);
+                allocate(&file, 0..self.image.len() as u64)?;
+            }
             file.write_all_at(&self.image, 0)?;
             file.set_len(self.image.len() as u64)?;
             file.sync_data().map(|()| file)
@@ -214,7 +229,7 @@ impl Manifest {
         let temp_path = self.path.with_extension("new");
         let replaced = put(&temp_path, true).and_then(|file| fs::rename(&temp_path, &self.path).map(|()| file));
         let file = replaced.or_else(|error: io::Error| {
-            let _removed = fs::remove_file(&temp_path);
+            self.failures.remove_file(&temp_path);
             put(&self.path, false).map_err(|_| error)
         })?;
         self.path.parent().map_or(Ok(()), sync_directory)?;

@@ -2,14 +2,20 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use super::failures::Failures;
+use super::file_system::{has_holes, overwrite_in_place};
+
 /// The reason that clients and the log get for a full disk.
 pub(crate) const DISK_FULL: &str = "no space left on device";
-/// Extra space to release, because files are allocated in whole blocks and directories grow.
-const SLACK_BYTES: u64 = 32 << 10;
+/// Extra space to release. Files are allocated in whole blocks, and XFS creates one only if its worst case would fit.
+const SLACK_BYTES: u64 = 384 << 10;
+/// The reserve is allocated and released in pieces of this size, because btrfs frees an allocation only as a whole.
+const PIECE_BYTES: u64 = 128 << 10;
 
 /// Total file system size and the space available to this user.
 #[derive(Debug, Clone, Copy)]
@@ -31,11 +37,12 @@ impl DiskSize {
     }
 }
 
-/// Preallocates the file, so that later writes do not run out of space.
-pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    let length = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
+/// Preallocates a range of the file, so that later writes do not run out of space.
+pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<()> {
+    let start = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
+    let length = libc::off_t::try_from(range.end - range.start).map_err(io::Error::other)?;
     // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-    match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, length) } {
+    match unsafe { libc::posix_fallocate(file.as_raw_fd(), start, length) } {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
@@ -47,21 +54,25 @@ pub(crate) struct Reserve {
     directory: File,
     path: PathBuf,
     bytes: u64,
+    failures: Failures,
 }
 
 impl Reserve {
-    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn open(directory: &Path, failures: Failures) -> io::Result<Self> {
         let path = directory.join("reserve");
-        Ok(Self { directory: File::open(directory)?, bytes: path.metadata().map_or(0, |stat| stat.len()), path })
+        let bytes = path.metadata().map_or(0, |stat| stat.len());
+        let mut reserve = Self { directory: File::open(directory)?, bytes, path, failures };
+        if bytes > 0 {
+            let renewed = reserve.renew_if_useless();
+            reserve.failures.note(&reserve.path, "allocated", renewed);
+        }
+        Ok(reserve)
     }
 
     /// Returns the file system's size, or `None` if it reports none.
     pub(crate) fn disk(&self) -> Option<DiskSize> {
-        // SAFETY: `statvfs` is plain numbers, for which zeros are valid.
-        let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
-        // SAFETY: the descriptor is open, and the call writes one `statvfs`, which lives until it returns.
-        let is_known = unsafe { libc::fstatvfs(self.directory.as_raw_fd(), &mut stat) } == 0 && stat.f_blocks > 0;
-        is_known.then(|| DiskSize {
+        let stat = rustix::fs::fstatvfs(&self.directory).ok()?;
+        (stat.f_blocks > 0).then(|| DiskSize {
             total: stat.f_blocks.saturating_mul(stat.f_frsize),
             free: stat.f_bavail.saturating_mul(stat.f_frsize),
         })
@@ -72,22 +83,59 @@ impl Reserve {
     }
 
     fn file(&self) -> io::Result<File> {
-        OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.path)
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&self.path)
     }
 
-    /// Grows to `bytes`, if the disk allows.
-    pub(crate) fn fill(&mut self, bytes: u64) {
-        if self.bytes < bytes && self.file().and_then(|file| allocate(&file, bytes)).is_ok() {
-            self.bytes = bytes;
+    /// Allocates the file anew if shrinking it would free nothing. That is so if a copy has left holes in it, and on
+    /// btrfs if release 1.0.0 made it in one piece. The no-copy flag tells the two kinds apart.
+    fn renew_if_useless(&mut self) -> io::Result<()> {
+        let file = self.file()?;
+        if has_holes(&file)? || !overwrite_in_place(&file) {
+            let bytes = self.bytes;
+            self.shrink(&file, 0)?;
+            self.grow(&file, bytes);
         }
+        Ok(())
+    }
+
+    /// Grows to `bytes`, or as far as the disk allows.
+    pub(crate) fn fill(&mut self, bytes: u64) {
+        // The next measurement of the disk tries again.
+        if let Some(Ok(file)) = (self.bytes < bytes).then(|| self.file()) {
+            self.grow(&file, bytes);
+        }
+    }
+
+    fn grow(&mut self, file: &File, bytes: u64) {
+        if self.bytes == 0 {
+            overwrite_in_place(file);
+        }
+        while self.bytes < bytes {
+            let end = (self.bytes + 1).next_multiple_of(PIECE_BYTES).min(bytes);
+            if allocate(file, self.bytes..end).is_err() {
+                return;
+            }
+            self.bytes = end;
+        }
+    }
+
+    fn shrink(&mut self, file: &File, bytes: u64) -> io::Result<()> {
+        file.set_len(bytes)?;
+        self.bytes = bytes;
+        file.sync_all()
     }
 
     /// Shrinks the reserve until `bytes` are free on disk or the reserve is empty.
     pub(crate) fn release(&mut self, bytes: u64) {
-        let missing = (bytes + SLACK_BYTES).saturating_sub(self.disk().map_or(0, |disk| disk.free));
-        let left = self.bytes.saturating_sub(missing);
-        if left < self.bytes && self.file().and_then(|file| file.set_len(left).and_then(|()| file.sync_all())).is_ok() {
-            self.bytes = left;
+        if self.bytes == 0 {
+            return;
         }
+        let wanted = (bytes + SLACK_BYTES).next_multiple_of(PIECE_BYTES);
+        let released = self.file().and_then(|file| {
+            // The free space that btrfs and XFS report includes some that no file can get, so it is measured by taking it.
+            self.grow(&file, self.bytes + wanted);
+            self.shrink(&file, self.bytes.saturating_sub(wanted) / PIECE_BYTES * PIECE_BYTES)
+        });
+        self.failures.note(&self.path, "shrunk", released);
     }
 }

@@ -25,11 +25,15 @@ impl Stamp {
         written.zip(created).is_some_and(|(written, created)| written != created)
     }
 
-    /// Replaces the file, so that an older one is noticed even if it is copied over this one.
+    /// Replaces the file, so that an older one is noticed even if it is copied over this one. Does nothing on a file
+    /// system without creation times.
     pub(crate) fn renew(&self) -> io::Result<()> {
         let temp_path = self.0.with_extension("new");
         let mut file = File::create(&temp_path)?;
-        file.write_all(created_ns(&file)?.to_string().as_bytes())?;
+        match created_ns(&file) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => return fs::remove_file(temp_path),
+            created_ns => file.write_all(created_ns?.to_string().as_bytes())?,
+        }
         fs::rename(temp_path, &self.0)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `fdatasync` is cheap when no metadata changes. Growing a file or writing to unwritten extents costs a file system
 //! transaction each time. Segments are therefore preallocated, zero-filled ahead of the write position, and recycled.
+//! On btrfs they also get the no-copy flag, without which every write would need new space.
 //!
 //! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
 //! on this thread or on the WAL thread.
@@ -32,6 +33,8 @@ pub(super) use self::payloads::read_payloads;
 use self::payloads::Payloads;
 use self::thread::WalThread;
 use super::encryption::{EncryptedFile, FileId, Keys};
+use super::failures::{remove_if_present, Failures};
+use super::file_system::{has_holes, overwrite_in_place};
 use super::latency::Histogram;
 use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
@@ -77,6 +80,8 @@ pub struct WalDir {
     spares: Vec<(PathBuf, u64)>,
     /// A segment has become a spare, and a power failure may still bring it back as a segment.
     has_unsynced_spare: bool,
+    /// The directory was deleted or replaced and cannot be restored, and that has been noted.
+    is_restore_failing: bool,
     payloads: Payloads,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
@@ -95,6 +100,7 @@ pub struct WalDir {
     pub(crate) fsync_latency: Histogram,
     /// Where the WAL's extent is recorded.
     pub(crate) manifest: Option<SharedManifest>,
+    pub(crate) failures: Failures,
 }
 
 fn to_file_error(error: &io::Error) -> FileError {
@@ -102,6 +108,11 @@ fn to_file_error(error: &io::Error) -> FileError {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FileError::Full,
         _ => FileError::Other(error.to_string()),
     }
+}
+
+/// Returns false for a file that holds plaintext or data under an earlier key, or whose writes would need new space.
+fn is_reusable(content: &EncryptedFile) -> bool {
+    content.is_current() && overwrite_in_place(content.file())
 }
 
 impl WalDir {
@@ -120,8 +131,7 @@ impl WalDir {
             }
             let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
             let spare = EncryptedFile::new(File::open(entry.path())?, FileId::Segment(number), &keys);
-            if !spare.is_ok_and(|spare| spare.is_current()) {
-                // The spare holds plaintext, or data under an earlier key.
+            if !spare.is_ok_and(|spare| is_reusable(&spare)) {
                 fs::remove_file(entry.path())?;
                 continue;
             }
@@ -134,6 +144,7 @@ impl WalDir {
             open: BTreeMap::new(),
             spares,
             has_unsynced_spare: false,
+            is_restore_failing: false,
             payloads: Payloads::default(),
             recycles: true,
             writes_through: false,
@@ -146,6 +157,7 @@ impl WalDir {
             reserve: None,
             fsync_latency: Histogram::default(),
             manifest: None,
+            failures: Failures::default(),
         })
     }
 
@@ -194,7 +206,7 @@ impl WalDir {
     }
 
     pub(crate) fn remove_spares(&mut self) {
-        self.spares.drain(..).for_each(|(spare, _)| drop(fs::remove_file(spare)));
+        self.spares.drain(..).for_each(|(spare, _)| self.failures.remove_file(&spare));
     }
 
     /// Returns the disk usage of segments and spares. Payload files usually share their space with blocks.
@@ -225,7 +237,11 @@ impl WalDir {
         let prepare = |file: File| {
             let mut content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
             if spare.is_none() {
-                allocate(content.file(), bytes)?;
+                overwrite_in_place(content.file());
+            }
+            // A spare from a copied store or from an image may have holes.
+            if spare.is_none() || has_holes(content.file())? {
+                allocate(content.file(), 0..bytes)?;
             }
             // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
             content.start_anew()?;
@@ -235,7 +251,7 @@ impl WalDir {
             Ok(content)
         };
         // A partly allocated segment is unusable.
-        let content = options.open(source).and_then(prepare).inspect_err(|_| drop(fs::remove_file(source)))?;
+        let content = options.open(source).and_then(prepare).inspect_err(|_| self.failures.remove_file(source))?;
         if let Some(spare) = &spare {
             fs::rename(spare, &path)?;
         }
@@ -261,15 +277,18 @@ impl WalDir {
     }
 
     fn recycle_or_remove(&mut self, segment: u64) -> io::Result<()> {
+        if !self.open.contains_key(&segment) && !self.path(segment).try_exists()? {
+            return Ok(());
+        }
         let is_lost = self.is_lost(segment)?;
         let opened = self.segment(segment)?;
-        let (bytes, is_current) = (opened.bytes, opened.content.is_current() && !is_lost);
+        let (bytes, is_reusable) = (opened.bytes, !is_lost && is_reusable(&opened.content));
         let removed = self.open.remove(&segment);
         self.output.take_if(|(active, _)| *active == segment);
         let path = self.path(segment);
-        if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
+        if !self.recycles || self.spares.len() >= SPARES_MAX || !is_reusable {
             self.sync_spares()?;
-            fs::remove_file(path)?;
+            remove_if_present(&path)?;
             self.close_removed(removed);
             return Ok(());
         }
@@ -487,11 +506,15 @@ impl WalFiles for WalDir {
 
     fn remove(&mut self, segment: u64) {
         // On failure, the segment is removed at the next start.
-        let _result = self.recycle_or_remove(segment).and_then(|()| self.remove_unused_payloads());
+        let removed = self.recycle_or_remove(segment);
+        self.failures.note(&self.path(segment), "removed", removed);
+        let removed = self.remove_unused_payloads();
+        self.failures.note(&self.directory, "cleared of unused payload files", removed);
     }
 
     fn quarantine(&mut self, segment: u64, reason: &str) {
-        let _result = self.quarantine_segment(segment, reason);
+        let moved = self.quarantine_segment(segment, reason);
+        self.failures.note(&self.path(segment), "moved to quarantine", moved);
     }
 
     fn recorded_extent(&mut self) -> Option<WalExtent> {

@@ -70,7 +70,9 @@ impl StreamWorker {
         }
         if let Some(stamp) = self.stamp.take_if(|_| self.raft.fault().is_none() && !is_writing) {
             // If this fails the old stamp stays, which at worst costs another rejoin.
-            let _renewed = stamp.renew();
+            if let Err(error) = stamp.renew() {
+                self.events.warn(format!("the stamp that reveals a copied store cannot be replaced: {error}"));
+            }
         }
         let applied: usize = ready.committed.iter().map(|entry| entry.data.len()).sum();
         self.handle_ready(&mut ready);

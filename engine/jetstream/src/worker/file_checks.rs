@@ -71,6 +71,7 @@ impl FileChecks {
             events,
         };
         checks.maintain_manifest();
+        checks.log_failures();
         checks
     }
 
@@ -107,6 +108,13 @@ impl FileChecks {
         }
         // The manifest may lag, and `maintain_manifest` has reported a failing disk.
         let _synced = lock(&self.manifest).sync();
+        self.log_failures();
+    }
+
+    /// Logs the removals and renames that have failed since the last call.
+    fn log_failures(&self) {
+        let failures = lock(&self.manifest).failures();
+        failures.take().into_iter().for_each(|text| self.events.warn(text));
     }
 
     fn check(&mut self, ctx: &mut RepairContext<'_>, streams_max: usize) {
@@ -120,6 +128,7 @@ impl FileChecks {
         let RepairContext { raft, replicas, lifecycle, snapshots, .. } = ctx;
         self.lost.retain(|&group, reason| !lifecycle.replace_lost_directory(raft, replicas, snapshots, group, reason));
         self.maintain_manifest();
+        self.log_failures();
     }
 
     fn check_wal(&mut self, raft: &mut Raft) {

@@ -219,7 +219,9 @@ impl Lifecycle {
             Ok((stream, _)) => {
                 replica.install_snapshot(stream);
                 // Leftovers are removed by the next snapshot or restart.
-                let _removed = self.dirs.commit_replace(group);
+                if let Err(error) = self.dirs.commit_replace(group) {
+                    self.events.warn(format!("the former files of group {group} cannot be removed: {error}"));
+                }
             }
             Err(error) => {
                 self.dirs.abort_snapshot(group);

@@ -58,6 +58,7 @@ use crate::storage::wal::{Raft, WalSize, META};
 use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
+use natsfleet_driver::sys::lock;
 use natsfleet_driver::StreamExchange;
 
 /// Retry interval for deferred work.
@@ -122,8 +123,10 @@ impl StreamWorker {
         dirs.check_versions()?;
         let mut files = WalDir::open(&node.directory.join(WAL_DIRECTORY), node.keys.clone())?;
         files.manifest = Some(Arc::clone(&manifest));
+        let failures = lock(&manifest).failures();
+        files.failures = failures.clone();
         files.write_through(node.sync_interval.is_zero());
-        let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
+        let reserve = files.reserve.insert(Reserve::open(&node.directory, failures)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
         let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
         let settings = RaftConfig {

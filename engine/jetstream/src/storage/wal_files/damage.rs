@@ -48,8 +48,12 @@ impl WalDir {
     }
 
     pub(super) fn find_changes(&mut self) -> Vec<(u64, SegmentChange)> {
-        // After an error, the next call tries again. The WAL reports it if it prevents a write.
-        let _restored = self.restore_directory();
+        // After an error, the next call tries again.
+        let restored = self.restore_directory();
+        let was_failing = std::mem::replace(&mut self.is_restore_failing, restored.is_err());
+        if !was_failing {
+            self.failures.note(&self.directory, "restored", restored);
+        }
         let numbers: Vec<u64> = self.open.keys().copied().collect();
         numbers.into_iter().filter_map(|number| Some((number, self.find_change(number).ok()??))).collect()
     }

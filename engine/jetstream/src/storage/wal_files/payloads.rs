@@ -94,7 +94,7 @@ impl WalDir {
             if !self.open.contains_key(&name.segment) && !self.path(name.segment).try_exists()? {
                 let path = self.directory.join(name.to_string());
                 removed.extend(File::open(&path));
-                fs::remove_file(path)?;
+                self.failures.remove_file(&path);
             }
         }
         if !removed.is_empty() {
