@@ -160,8 +160,10 @@ class JetStreamNode:
                 await core.reconciler.wait_removed(groups)
                 if file.is_unverified:
                     file.is_unverified = False
-                    with suppress(OSError):  # it stays set for the next start
+                    try:
                         file.save(file.vote)
+                    except OSError as error:
+                        core.resources.log.warn(f"JetStream will verify its streams again at the next start: {error}")
         await core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
         self._log_store()
         self._check_format(nursery)

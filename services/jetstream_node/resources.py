@@ -21,6 +21,7 @@ from services.jetstream_node.storage.directory import (
     usable_bytes,
 )
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from services.jetstream_node.storage.file_systems import describe_limits, read_mount
 from services.jetstream_node.storage.key_files import read_keys
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
@@ -85,6 +86,8 @@ def open_resources(
         log.warn("Temporary storage directory used, data could be lost on system reboot")
         directory, lock_fd = lock_temporary_store(temporary_store_dir(temp_dir), name=options.server_name)
         check_foreign_streams(directory, is_configured=False, report=log.error)
+    if (mount := read_mount(lock_fd)) is not None and (unmet := describe_limits(mount)):
+        log.warn(f"JetStream: the store {directory} is on {mount.kind}: {unmet}")
     disk_bytes = usable_bytes(directory)
     numbers = AccountNumbers()
     # "routes" makes the engine advertise its subscriptions. Its only peer is the router.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -117,9 +116,13 @@ class NodeFile:
         if problems:
             warn(f"JetStream: {', and '.join(problems)}. Continuing with node ID {self.node_id}")
         if problems or first is None or (self.is_complete and first != second):
-            # On a full disk the node starts with what it has read.
-            with suppress(OSError) if first or second else nullcontext():
+            try:
                 self.save(self.vote)
+            except OSError as error:
+                if first is None and second is None:
+                    raise
+                # On a full disk the node starts with what it has read.
+                warn(f"JetStream: {FILE} and its copy cannot be written again: {error}")
         else:
             for file, copy in zip(FILES, copies, strict=True):
                 if copy.text is not None:

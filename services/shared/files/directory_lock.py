@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import time
@@ -40,6 +41,17 @@ def lock_directory(path: str, *, holder: str, timeout_s: float) -> int:
                 raise DirectoryLockedError(path, other) from None
             time.sleep(_POLL_S)
         else:
-            os.ftruncate(fd, 0)
-            os.pwrite(fd, holder.encode()[:NAME_BYTES_MAX], 0)
+            _write_holder(fd, holder.encode()[:NAME_BYTES_MAX])
             return fd
+
+
+def _write_holder(fd: int, name: bytes) -> None:
+    """Record who holds the lock. The name only improves an error message, so a full disk may leave the file empty."""
+    if os.pread(fd, NAME_BYTES_MAX, 0) == name:
+        return
+    try:
+        os.ftruncate(fd, 0)
+        os.pwrite(fd, name, 0)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise

@@ -110,3 +110,12 @@ def test_node_without_both_copies_never_bootstraps(tmp_path: Path) -> None:
         True,
     )
     assert "node.json is missing" in warnings[0]
+
+
+def test_copy_that_cannot_be_written_again_is_reported_with_the_cause(tmp_path: Path) -> None:
+    warnings: list[str] = []
+    open_node_file(tmp_path).complete()
+    (tmp_path / FILE).unlink()
+    (tmp_path / f"{FILE}.new").mkdir()
+    assert open_node_file(tmp_path, warnings=warnings).node_id == derive_node_id("n1")
+    assert "cannot be written again" in warnings[-1] and "Is a directory" in warnings[-1]
