@@ -11,7 +11,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: make test
 
-  # These need root, for network namespaces and for Debian's packages.
+  # These need root, for network namespaces, for loop mounts and for Debian's packages, which `make tools` installs.
   as-root:
     strategy:
       fail-fast: false

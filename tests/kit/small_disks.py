@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-CHUNK_BYTES = 1 << 20
+PIECE_BYTES = (16 << 20, 1 << 20, 64 << 10, 4 << 10)
 
 
 @contextmanager
 def small_disk(directory: Path, *, megabytes: int) -> Iterator[Path]:
     """Mount a tmpfs of the given size on `directory`."""
-    with _mounted(directory, "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs"):
+    with mounted(directory, "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs"):
         yield directory
 
 
@@ -31,33 +33,44 @@ def thin_provisioned_disk(directory: Path, *, megabytes: int) -> Iterator[tuple[
         image = backing / "image"
         with image.open("wb") as file:
             file.truncate(megabytes << 20)
-        _run("mkfs.ext2", "-q", "-F", str(image))
-        with _mounted(mount_point, "-t", "ext2", "-o", "loop", str(image)):
+        run_as_root("mkfs.ext2", "-q", "-F", str(image))
+        with mounted(mount_point, "-t", "ext2", "-o", "loop", str(image)):
             yield mount_point, backing
 
 
 def fill(directory: Path) -> Path:
-    """Fill the file system and return the path of the filler file."""
+    """Fill the file system to its last block, and return the path of the filler file."""
     filler = directory / "filler"
-    with filler.open("wb", buffering=0) as file:
+    with filler.open("ab", buffering=0) as file:
+        # A file system gives back what it had set aside for pending writes once they are done.
+        while _append_until_full(file.fileno()):
+            run_as_root("sync", "--file-system", str(directory))
+    return filler
+
+
+def _append_until_full(fd: int) -> bool:
+    """Return whether the file has grown."""
+    start = os.fstat(fd).st_size
+    for size in PIECE_BYTES:
         try:
-            while file.write(b"x" * CHUNK_BYTES):
-                pass
-        except OSError:
-            return filler
-    raise AssertionError(f"a write to {directory} returned 0 without an error")
+            while True:
+                os.posix_fallocate(fd, os.fstat(fd).st_size, size)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+    return os.fstat(fd).st_size > start
 
 
 @contextmanager
-def _mounted(directory: Path, *arguments: str) -> Iterator[None]:
-    _run("mount", *arguments, str(directory))
+def mounted(directory: Path, *arguments: str) -> Iterator[None]:
+    run_as_root("mount", *arguments, str(directory))
     try:
         yield
     finally:
         # Threads of a killed server may still be closing their files.
-        _run("umount", "--lazy", str(directory))
+        run_as_root("umount", "--lazy", str(directory))
 
 
-def _run(*command: str) -> None:
+def run_as_root(*command: str) -> None:
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, f"{' '.join(command)} failed (it needs root): {result.stderr}"
