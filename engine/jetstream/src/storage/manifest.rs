@@ -24,9 +24,7 @@ use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 use super::block_files::{sync_directory, FILE_MODE};
 use super::checkpoint_files::{CheckpointNumbers, SeenFiles};
 use super::failures::Failures;
-use super::file_system::overwrite_in_place;
 use super::fingerprint::is_linked;
-use super::reserve::allocate;
 
 const FILE: &str = "manifest";
 const HEADER_BYTES: usize = 64;
@@ -217,11 +215,6 @@ impl Manifest {
         let put = |path: &Path, create: bool| {
             let mut options = OpenOptions::new();
             let file = options.read(true).write(true).create(create).truncate(false).mode(FILE_MODE).open(path)?;
-            if create {
-                // Without an allocation, btrfs keeps a small file among its metadata, and cannot overwrite it there.
-                overwrite_in_place(&file);
-                allocate(&file, 0..self.image.len() as u64)?;
-            }
             file.write_all_at(&self.image, 0)?;
             file.set_len(self.image.len() as u64)?;
             file.sync_data().map(|()| file)
