@@ -17,8 +17,17 @@ pub(crate) struct Expiry {
     age_exempt_until: u64,
     /// Cached sequence and timestamp of the oldest message.
     oldest: (u64, i64),
-    /// Sequence and timestamp of the first message after the clock was stepped back.
-    after_step: (u64, i64),
+    after_step: AfterStep,
+}
+
+/// The result of the last search for the first message after the clock was stepped back. No checkpoint has it, so it
+/// is only used where a new search would find the same message.
+#[derive(Clone, Copy, Debug, Default)]
+struct AfterStep {
+    seq: u64,
+    time_ns: i64,
+    /// The lowest timestamp after another step among the messages that the search passed.
+    passed_ns: i64,
 }
 
 impl Expiry {
@@ -60,7 +69,7 @@ impl Expiry {
     }
 
     pub(super) fn restart_age_scan(&mut self) {
-        (self.oldest, self.age_exempt_until) = ((0, 0), 0);
+        (self.oldest, self.age_exempt_until, self.after_step) = ((0, 0), 0, AfterStep::default());
     }
 
     pub(super) fn due_ns(&mut self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> Option<i64> {
@@ -102,13 +111,21 @@ impl Expiry {
         if store.totals().last_time_ns >= earlier_ns {
             return Ok(time_ns);
         }
-        if self.after_step.0 <= seq || !store.contains(self.after_step.0) {
-            let Some(found) = find_time(store, seq + 1, |later_ns| later_ns < earlier_ns)? else {
-                return Ok(store.totals().last_time_ns);
-            };
-            self.after_step = found;
+        let known = self.after_step;
+        if known.seq > seq && known.time_ns < earlier_ns && known.passed_ns >= earlier_ns && store.contains(known.seq) {
+            return Ok(known.time_ns);
         }
-        Ok(self.after_step.1)
+        let (mut highest_ns, mut passed_ns) = (time_ns, i64::MAX);
+        let found = find_time(store, seq + 1, |later_ns| {
+            if (earlier_ns..highest_ns.saturating_sub(CLOCK_STEP_NS)).contains(&later_ns) {
+                passed_ns = passed_ns.min(later_ns);
+            }
+            highest_ns = highest_ns.max(later_ns);
+            later_ns < earlier_ns
+        })?;
+        let Some((seq, time_ns)) = found else { return Ok(store.totals().last_time_ns) };
+        self.after_step = AfterStep { seq, time_ns, passed_ns };
+        Ok(time_ns)
     }
 
     pub(crate) fn save_age_scan(&self, out: &mut Vec<u8>) {
@@ -140,7 +157,7 @@ impl Expiry {
 fn find_time(
     store: &mut Store<impl BlockStorage>,
     mut from: u64,
-    is_wanted: impl Fn(i64) -> bool,
+    mut is_wanted: impl FnMut(i64) -> bool,
 ) -> Result<Option<(u64, i64)>, Unreadable> {
     while let Some(seq) = store.next_from(from) {
         if let Some(message) = store.message_for_entry(seq)?.filter(|message| is_wanted(message.time_ns)) {

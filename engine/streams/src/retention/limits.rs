@@ -48,11 +48,14 @@ impl<B: BlockStorage> Contents<B> {
     /// Enforces `max_msgs_per_subject` on all subjects, after a configuration update.
     fn enforce_per_subject(&mut self, ctx: &mut StreamContext<'_>) {
         let limit = ctx.config.max_msgs_per_subject;
-        let over: Vec<Vec<u8>> = match limit {
-            1.. => self.store.subjects().filter(|s| s.count as i64 > limit).map(|s| s.name().to_vec()).collect(),
-            _ => Vec::new(),
-        };
-        over.iter().for_each(|subject| self.trim_subject(subject, limit as u64, ctx));
+        if limit < 1 {
+            return;
+        }
+        // The order of the subjects differs between replicas, and the order of removals can move an ack floor.
+        let over = self.store.subjects().filter(|subject| subject.count as i64 > limit);
+        let mut over: Vec<_> = over.map(|subject| (subject.first, subject.name().to_vec())).collect();
+        over.sort_unstable_by_key(|(first, _)| *first);
+        over.iter().for_each(|(_, subject)| self.trim_subject(subject, limit as u64, ctx));
     }
 
     /// Removes all but the newest `count` messages of a subject.
