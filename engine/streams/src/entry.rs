@@ -98,6 +98,16 @@ impl EntryBuilder {
         self.bytes.extend_from_slice(proposed);
     }
 
+    /// Appends one record; `body` writes its bytes.
+    pub(crate) fn push_record(&mut self, kind: RecordKind, body: impl FnOnce(&mut Vec<u8>)) {
+        push_record(&mut self.bytes, kind, body);
+    }
+
+    /// Returns whether the entry does no more than advance the clock and request digests.
+    pub(crate) fn has_only_time(&self) -> bool {
+        Records(Reader(self.bytes.get(HEADER_BYTES..).unwrap_or_default())).all(|(kind, _)| kind == RecordKind::Time)
+    }
+
     /// Returns whether the entry has no records.
     pub fn is_empty(&self) -> bool {
         self.bytes.len() == HEADER_BYTES

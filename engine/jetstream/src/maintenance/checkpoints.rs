@@ -52,7 +52,7 @@ pub(crate) struct Checkpoints {
     failed: BTreeSet<u32>,
     /// Streams whose files still hold removed messages.
     with_garbage: BTreeSet<u32>,
-    /// The last entry that erased a message, by group, while the WAL still needs it.
+    /// The last entry that erased a message, by group, while the WAL still needs it or a block still has the message.
     erased: BTreeMap<u32, u64>,
     /// A file that exists from an erasure until the WAL is replaced, so that the work resumes after a restart.
     marker: PathBuf,
@@ -95,9 +95,9 @@ impl Checkpoints {
         self.has_work = true;
     }
 
-    /// Assumes that an erasure interrupted by a restart belongs to the newly opened stream.
-    pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64) {
-        if self.is_marked && applied > 0 {
+    /// Resumes the secure deletes of a newly opened stream. One that has only the WAL left is assumed to belong to it.
+    pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64, is_erasing: bool) {
+        if is_erasing || (self.is_marked && applied > 0) {
             self.erased.insert(group, applied);
             self.has_work = true;
         }
@@ -230,9 +230,10 @@ impl Checkpoints {
         }
     }
 
-    /// Brings both of a stream's checkpoints up to date.
+    /// Brings both of a stream's checkpoints up to date. A third one overwrites what was securely deleted.
     pub(crate) fn checkpoint_fully(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
-        for _ in 0..2 {
+        let is_erasing = replicas.get(group).is_some_and(|replica| replica.stream().store().is_erasing());
+        for _ in 0..2 + usize::from(is_erasing) {
             if replicas.get(group).is_some_and(Replica::needs_checkpoint) {
                 self.checkpoint(raft, replicas, group);
             }
@@ -274,7 +275,10 @@ impl Checkpoints {
         self.queued.append(&mut self.failed);
 
         let erasing = self.erased.len();
-        self.erased.retain(|&group, index| raft.status(group, now_ns).is_some_and(|view| view.compacted < *index));
+        self.erased.retain(|&group, index| {
+            raft.status(group, now_ns).is_some_and(|view| view.compacted < *index)
+                || replicas.get(group).is_some_and(|replica| replica.stream().store().is_erasing())
+        });
         self.must_flush |= self.erased.len() < erasing;
         self.queued.extend(self.erased.keys());
 

@@ -120,6 +120,7 @@ impl Repairs {
         let stream = replicas.get_mut(group)?.stream_mut();
         let files = Overlay::new(self.dirs.open_existing(group).ok()?.into_iter().next()?);
         let (mut replayed, report) = Stream::open(stream.setup().clone(), stream.config().clone(), files).ok()?;
+        replayed.begin_replay(stream.applied());
         // The messages before a damaged entry are still good.
         let _complete = raft.replay(group, report.applied, |index, data| {
             if index <= stream.applied() {

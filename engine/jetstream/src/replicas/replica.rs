@@ -138,7 +138,11 @@ impl Replica {
     /// Completes the entry under construction, unless it is empty.
     pub(super) fn seal_entry(&mut self, finalized: Format) -> Option<Sealed> {
         let format = finalized.max(self.stream.format());
-        let mut data = self.entry.take().filter(|entry| !entry.is_empty())?.with_format(format).into_bytes();
+        let mut entry = self.entry.take().filter(|entry| !entry.is_empty())?;
+        if !self.is_in_memory() {
+            self.stream.record_outcome(&mut entry);
+        }
+        let mut data = entry.with_format(format).into_bytes();
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();
         }
@@ -213,10 +217,12 @@ impl Replica {
         self.logged_bytes
     }
 
-    /// Returns true if a checkpoint would release WAL entries or disk space.
+    /// Returns true if a checkpoint would release WAL entries or disk space, or advance a secure delete or a repair.
     pub(crate) fn needs_checkpoint(&self) -> bool {
         !self.is_in_memory()
-            && (self.released_to < self.stream.applied() || self.stream.garbage_bytes() > 0)
+            && (self.released_to < self.stream.applied()
+                || self.stream.garbage_bytes() > 0
+                || self.stream.store().awaits_checkpoints())
             && self.stream.stall().is_none()
     }
 

@@ -187,6 +187,7 @@ impl OfflineStore {
         let (mut stream, report) =
             Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
         self.findings.extend(report.warnings);
+        stream.begin_replay(u64::MAX);
         stream.pass_unreadable();
         self.findings.extend(stream.take_index_findings());
         let mut is_known = true;

@@ -39,6 +39,12 @@ impl StreamWorker {
         for group in self.repairs.run(raft, replicas, transfers, reopen) {
             // The resumed entries may have erased messages or freed blocks.
             self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, 0);
+            let stream = self.replicas.get_mut(group).map(|replica| replica.stream_mut());
+            if stream
+                .is_some_and(|stream| stream.take_accepted_mismatch() || stream.store().repair_awaits_checkpoints())
+            {
+                self.checkpoints.enqueue(std::iter::once(group));
+            }
             let is_waiting =
                 self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped());
             if is_waiting && self.raft.role(group) == Some(Role::Leader) && !self.must_wait_to_lead(group) {

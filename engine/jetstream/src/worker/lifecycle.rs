@@ -142,6 +142,8 @@ impl Lifecycle {
             }
         }
         let (stored, applied) = (applied, if has_peers { applied } else { applied.max(compacted) });
+        stream.begin_replay(logged.as_ref().map_or(0, |view| view.last));
+        let is_erasing = stream.store().is_erasing();
         replicas.insert(group, Replica::new(stream));
         self.recovered.remove(&group);
         if !has_peers {
@@ -167,7 +169,7 @@ impl Lifecycle {
             raft.start(group, applied, now_ns);
         }
         raft.assign(group, &placement.nodes);
-        checkpoints.on_stream_opened(group, applied);
+        checkpoints.on_stream_opened(group, applied, is_erasing);
         replicas.process_effects(group);
         if applied > stored || damage.is_some() && applied >= compacted {
             // This overwrites the checkpoint that was not used.
@@ -250,6 +252,7 @@ impl Lifecycle {
         snapshots.drop_group(group);
         let reopened = self.open_files(setup, config).and_then(|(mut stream, applied)| {
             stream.examine_indexes()?;
+            stream.begin_replay(last);
             // A damaged entry matters only if it is one of those that are needed.
             let _complete = raft.replay(group, applied, |index, data| {
                 if index <= last {

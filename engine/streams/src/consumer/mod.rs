@@ -105,8 +105,6 @@ struct LeaderState {
     is_searching: bool,
     /// The stream removed a pending message since the last delivery pass.
     lost_pending: bool,
-    /// The filter changed, so removals may miss unrecorded deliveries that matched the old one.
-    is_refiltered: bool,
     /// No ack wait expires before this time.
     ack_due_ns: i64,
     /// Earliest time of the next delivery; 0 if it is not delayed.
@@ -150,8 +148,8 @@ pub(crate) struct Consumer {
     leader: LeaderState,
     /// The registry's last subject lookup that matched this consumer.
     last_lookup: u64,
-    /// The registry may have dropped it from its refiltered consumers while it awaited no ack.
-    was_refiltered: bool,
+    /// The log may still bring deliveries of messages up to this sequence that an earlier filter selected.
+    earlier_filter_until: u64,
 }
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
@@ -201,7 +199,7 @@ impl Consumer {
             dead_letter_gate: DeadLetterGate::Off,
             leader,
             last_lookup: 0,
-            was_refiltered: false,
+            earlier_filter_until: 0,
         }
     }
 
@@ -235,7 +233,6 @@ impl Consumer {
         let config = ConsumerConfig { pause_until: self.config.pause_until.clone(), ..config };
         if config.filters() != self.config.filters() {
             self.filter = build_filter(&config);
-            self.leader.is_refiltered = ctx.is_leader;
             self.leader.num_pending = None;
         }
         self.leader.push.set_rate(config.rate_limit_bps);
@@ -350,17 +347,19 @@ impl Consumer {
         (self.leader.num_pending, self.leader.delivered_ns, self.leader.acked_ns) = (None, 0, 0);
     }
 
-    /// Applies a committed delivery record. Calls `released` for messages that need no ack.
+    /// Applies a committed delivery record. Calls `released` for messages that need no ack. Returns true if a message
+    /// outside the filter awaits its ack now.
     pub(crate) fn apply_deliveries(
         &mut self,
         rest: &mut Reader<'_>,
         ctx: &StreamContext<'_>,
         store: &mut Store<impl BlockStorage>,
         mut released: impl FnMut(u64),
-    ) {
+    ) -> bool {
         if rest.u32() != Some(self.position.generation) {
-            return;
+            return false;
         }
+        let mut is_outside_filter = false;
         let is_v2 = ctx.format >= Format::V2;
         self.position.has_timers = is_v2;
         let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
@@ -375,15 +374,13 @@ impl Consumer {
                     self.apply_ordered_delivery(seq, consumer_seq, store, ctx);
                     continue;
                 }
-                let exists = |seq| store.contains(seq);
-                if self.leader.is_refiltered && !exists(seq) {
-                    self.position.pending.remove(seq);
-                }
-                if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || exists(seq)) && is_v2 {
+                if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || store.contains(seq)) && is_v2 {
                     removed.push((consumer_seq, seq));
                 }
                 if self.config.ack_policy == AckPolicy::None {
                     released(seq);
+                } else if seq <= self.earlier_filter_until && !self.filter.is_all() {
+                    is_outside_filter |= store.subject_name_of(seq).is_some_and(|name| !self.filter.matches(name));
                 }
             }
         }
@@ -395,6 +392,7 @@ impl Consumer {
             self.leader.num_pending = None;
             self.start_missing_timers(ctx.time_ns);
         }
+        is_outside_filter
     }
 
     /// Notes the time of an ack that another replica received.

@@ -219,13 +219,25 @@ impl Position {
             self.ack_floor = SequencePair { consumer: consumer_seq, stream: seq.max(self.ack_floor.stream) };
         } else {
             match self.pending.get_mut(seq) {
-                Some(entry) if entry.unrecorded > 0 => entry.unrecorded -= 1,
-                Some(entry) => (entry.attempts, entry.sent_ns, entry.delay_ns) = (entry.attempts + 1, sent_ns, 0),
-                None if !exists() => is_stored = false,
-                None if seq > self.ack_floor.stream && !self.exhausted.contains(&seq) => {
-                    self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
+                Some(entry) if entry.is_committed() && entry.unrecorded > 0 => entry.unrecorded -= 1,
+                Some(entry) if entry.is_committed() => {
+                    (entry.attempts, entry.sent_ns, entry.delay_ns) = (entry.attempts + 1, sent_ns, 0);
                 }
-                None => {}
+                // Only the leader has an uncommitted entry, so the outcome must not depend on it.
+                uncommitted => {
+                    is_stored = exists();
+                    let is_pending = is_stored && seq > self.ack_floor.stream && !self.exhausted.contains(&seq);
+                    match (uncommitted, is_pending) {
+                        (Some(entry), true) => {
+                            (entry.unrecorded, entry.consumer_seq) = (entry.unrecorded - 1, consumer_seq);
+                        }
+                        (Some(_), false) => drop(self.pending.remove(seq)),
+                        (None, true) => {
+                            self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
+                        }
+                        (None, false) => {}
+                    }
+                }
             }
         }
         self.committed.consumer = self.committed.consumer.max(consumer_seq);

@@ -134,13 +134,14 @@ impl Consumers {
         removed
     }
 
-    /// Applies `change` to a consumer and reindexes its filters.
-    pub(crate) fn update(&mut self, number: u32, change: impl FnOnce(&mut Consumer)) {
+    /// Applies `change` to a consumer and reindexes its filters. `last_seq` is that of the stream.
+    pub(crate) fn update(&mut self, number: u32, last_seq: u64, change: impl FnOnce(&mut Consumer)) {
         self.unindex(number);
         if let Some(consumer) = self.get_mut(number) {
             let before = consumer.config.clone();
             change(consumer);
             if consumer.config.filters() != before.filters() {
+                consumer.earlier_filter_until = last_seq;
                 self.refiltered.insert(number);
             }
         }
@@ -229,19 +230,14 @@ impl Consumers {
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
             }
-            consumer.was_refiltered = true;
             consumer.position.pending.first().is_some() || !consumer.position.exhausted.is_empty()
         });
         self.ready = ready;
     }
 
-    /// Returns the consumer that a delivery record names. Its deliveries may have been made under an earlier filter.
-    pub(crate) fn for_deliveries(&mut self, number: u32) -> Option<&mut Consumer> {
-        let consumer = self.list.get_mut(number)?;
-        if consumer.was_refiltered {
-            self.refiltered.insert(number);
-        }
-        Some(consumer)
+    /// Notes that a consumer awaits the ack of a message that it delivered under an earlier filter.
+    pub(crate) fn mark_refiltered(&mut self, number: u32) {
+        self.refiltered.insert(number);
     }
 
     /// Handles a purge of all messages before `first`.
@@ -305,8 +301,10 @@ impl Consumers {
         is_needed || refiltered.any(|consumer| consumer.position.is_unacknowledged(seq) && consumer.position.needs(seq))
     }
 
-    /// After a restart: finds the consumers with unacknowledged messages outside their filter.
+    /// After a restart: finds the consumers with unacknowledged messages outside their filter. A checkpoint does not say
+    /// whether a filter has just changed, so the later deliveries of its messages are checked too.
     pub(crate) fn find_refiltered<B: BlockStorage>(&mut self, store: &Store<B>) {
+        self.list.iter_unsaved_mut().for_each(|consumer| consumer.earlier_filter_until = store.totals().last_seq);
         let refiltered = self.list.iter().filter(|consumer| is_refiltered(consumer, store));
         self.refiltered = refiltered.map(|consumer| consumer.number).collect();
     }

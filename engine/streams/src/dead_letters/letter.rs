@@ -35,10 +35,10 @@ pub(super) struct Letter {
     reason: String,
     detail: String,
     subject: Vec<u8>,
-    /// The message's timestamp; 0 if it could not be read.
+    /// The message's timestamp; 0 if it is lost.
     time_ns: i64,
-    /// Outlives the message if a limit or a purge removes it. A replica that failed to read the message has no copy, so
-    /// replicated decisions must not depend on it.
+    /// Outlives the message if a limit or a purge removes it. A replica of an earlier release that failed to read the
+    /// message has no copy, so replicated decisions must not depend on it.
     copy: Option<Content>,
 }
 
@@ -58,8 +58,8 @@ impl Letter {
         let GiveUpRecord { seq, deliveries, .. } = *record;
         let subject = store.subject_of(seq).and_then(|subject| store.subject(subject));
         let subject = subject.map(|subject| subject.name().to_vec()).unwrap_or_default();
-        // Without a copy, the letter holds the message in the stream and waits until it can be read.
-        let message = store.message(seq).unwrap_or_default();
+        // Without a copy, the letter holds the message in the stream.
+        let message = store.pinned(seq);
         let time_ns = message.as_ref().map_or(0, |message| message.time_ns);
         let copy = message
             .filter(|_| may_copy)

@@ -37,6 +37,11 @@ pub fn has_dead_letters(payload: &[u8]) -> bool {
     payload.first() == Some(&BATCH)
 }
 
+/// Returns the message that a record copies into the outbox, if it is one that gives up a message.
+pub(crate) fn given_up_seq(body: &[u8]) -> Option<u64> {
+    GiveUpRecord::read(Reader(body.strip_prefix(&[GiveUpRecord::TYPE])?)).map(|record| record.seq)
+}
+
 /// Iterates over the batches that consist of the first letter of a batch, of its first two, and so on.
 pub fn dead_letter_prefixes(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     let batch = payload.strip_prefix(&[BATCH]).map(Reader).and_then(Batch::read);

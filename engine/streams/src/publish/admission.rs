@@ -281,6 +281,9 @@ impl Candidate<'_> {
         // Cancelling purges the subject, so it must not hold ordinary messages.
         let is_schedule = self.staged().subject(cancelled).map(|staged| staged.is_schedule).or_else(|| {
             let last = contents.store().subject_by_name(cancelled)?.last;
+            if contents.store().is_lost_to_replay(last) {
+                return Some(contents.schedules().contains(last));
+            }
             Some(ScheduleHeaders::parse(contents.store_mut().pinned(last)?.headers).pattern.is_some())
         });
         require(is_schedule != Some(false), ErrorCode::SchedulerInvalid)

@@ -124,7 +124,7 @@ pub(super) struct Counter {
 impl Counter {
     /// Returns `None` if the subject's last message is not a valid counter.
     pub(super) fn load(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<Self> {
-        match store.subject_by_name(subject).map(|subject| subject.last) {
+        match store.last_for_entry(subject) {
             Some(last) => store.pinned(last).and_then(|message| Self::parse(message.headers, message.payload)),
             None => Some(Self::default()),
         }
@@ -164,7 +164,7 @@ pub(super) fn has_valid_total(store: &mut Store<impl BlockStorage>, subject: &[u
 
 /// Returns a subject's total, or `None` if its last message is not a valid counter.
 fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<BigInt> {
-    let Some(last) = store.subject_by_name(subject).map(|subject| subject.last) else {
+    let Some(last) = store.last_for_entry(subject) else {
         return Some(BigInt::default());
     };
     let payload = store.pinned(last)?.payload;

@@ -8,6 +8,9 @@ use crate::schedule::Firing;
 const FIRE: u8 = 1;
 const ZONE: u8 = 2;
 const LIMITS: u8 = 3;
+/// Types that only the stream's replay reads. Applying them changes nothing, so earlier releases can ignore them.
+pub(crate) const OUTCOME_RECORD: u8 = 4;
+pub(crate) const REPLAYED_RECORD: u8 = 5;
 
 pub(super) enum PublisherRecord<'a> {
     /// A schedule is due, and produces this message.

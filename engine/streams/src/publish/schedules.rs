@@ -102,7 +102,6 @@ pub(super) fn check_cancellation<'a>(
 pub(crate) fn due_records(contents: &mut Contents<impl BlockStorage>, now_ns: i64, bytes_max: usize) -> Vec<u8> {
     let (schedules, store) = contents.schedules_mut();
     let mut records = Vec::new();
-    schedules.retry_restarts(store);
     for (due_ns, firing) in schedules.due(now_ns).take(FIRINGS_MAX) {
         // A schedule with an unreadable message stays due until that is repaired.
         if push_firing(&mut records, firing, due_ns, now_ns, store).is_some() && records.len() >= bytes_max {

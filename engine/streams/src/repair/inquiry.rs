@@ -18,7 +18,7 @@ const RANGES_MAX: usize = 256;
 /// What a peer has said in the current round.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    covered: SeqSet,
+    pub(super) covered: SeqSet,
     has_timed_out: bool,
     pub(super) applied: u64,
     /// The messages that it has damaged or has removed.

@@ -242,7 +242,9 @@ impl Repair {
             self.declared = SeqSet::default();
         }
         let has_room = stream.store().copied_bytes() < COPIED_BYTES_MAX;
-        let wanted = if has_room { stream.store().unreadable() } else { SeqSet::default() };
+        let mut wanted = if has_room { stream.store().unreadable() } else { SeqSet::default() };
+        // The answers say how far each peer has applied the log.
+        stream.replay_mismatch().into_iter().for_each(|seq| wanted.insert(seq));
         let progress = self.inquiry.advance(&wanted, view, now_ns);
         self.is_round_complete = matches!(progress, Progress::Complete);
         match progress {
@@ -300,9 +302,23 @@ impl Repair {
             self.handover_pause_ns = self.handover_pause_ns.saturating_mul(2);
             actions.push(Action::HandOver(successor.node));
         }
+        if source.is_none() && self.has_no_better_replay(stream, view, now_ns) {
+            stream.accept_mismatch(out);
+            self.due_ns = now_ns;
+        }
         if source.is_none() && !stream.must_reopen() && now_ns >= self.started_ns + LOSS_DELAY_NS {
             self.declare_loss(stream, view, now_ns, out);
         }
+    }
+
+    /// Returns whether the replay has stopped at a mismatch that every peer has stopped at too, or does not reach.
+    fn has_no_better_replay<B: BlockStorage>(&self, stream: &Stream<B>, view: &GroupView, now_ns: u64) -> bool {
+        let Some(seq) = stream.replay_mismatch() else { return false };
+        let (applied, is_overdue) = (stream.applied(), now_ns >= self.started_ns + STALL_NS_MAX);
+        view.peers.iter().filter(|peer| !self.is_exempt(peer, now_ns)).all(|peer| {
+            let answers = self.inquiry.answers(peer.node).filter(|answers| answers.covered.contains(seq));
+            answers.is_some_and(|answers| answers.applied == applied || (answers.applied < applied && is_overdue))
+        })
     }
 
     /// Returns whether single messages cannot make this replica equal to `peer`, so that it needs all of its state.
@@ -324,7 +340,8 @@ impl Repair {
         // The leader has removed a message that this replica still has after the same entries.
         let has_extra =
             !view.is_leader && answers.applied <= applied && !answers.removed.intersection(corrupt).is_empty();
-        stream.stall().is_some_and(is_past) || has_extra
+        let has_passed_mismatch = stream.replay_mismatch().is_some() && answers.applied > applied;
+        stream.stall().is_some_and(is_past) || has_extra || has_passed_mismatch
     }
 
     /// Proposes the loss of the messages that are damaged here and that every other replica has failed to supply.

@@ -1,5 +1,7 @@
 //! Readers and repair, on replicas whose files are damaged while a reference replica stays intact.
 
+mod replay;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -77,6 +79,7 @@ struct Node {
 struct Group {
     nodes: Vec<Node>,
     reference: Stream<MemoryBlocks>,
+    log: Vec<Vec<u8>>,
     config: StreamConfig,
     out: Effects,
     now_ns: i64,
@@ -106,7 +109,8 @@ impl Group {
         };
         let reference = Stream::open(setup(), config.clone(), MemoryBlocks::default()).unwrap().0;
         let (nodes, out) = ((0..count).map(node).collect(), Effects::default());
-        let mut group = Self { nodes, reference, config, out, now_ns: SECOND, elapsed_ns: 0, reports: Vec::new() };
+        let (log, reports) = Default::default();
+        let mut group = Self { nodes, reference, log, config, out, now_ns: SECOND, elapsed_ns: 0, reports };
         group.nodes[0].stream.set_leader(true, SECOND, &mut group.out);
         group
     }
@@ -136,7 +140,9 @@ impl Group {
         let mut entry = EntryBuilder::new(self.now_ns);
         entry.push_records(&std::mem::take(&mut self.out.propose));
         entry.push_publishes(publishes);
+        self.nodes[0].stream.record_outcome(&mut entry);
         let (index, data) = (self.reference.applied() + 1, entry.into_bytes());
+        self.log.push(data.clone());
         self.reference.apply(index, &data, &mut Effects::default());
         for (at, node) in self.nodes.iter_mut().enumerate() {
             assert_eq!(node.stream.check_entry(&data), Ok(()));

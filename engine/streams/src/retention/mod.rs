@@ -16,7 +16,7 @@ use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, Filter, StorageError, Store, SubjectId};
+use crate::store::{BlockStorage, Filter, StorageError, Store, SubjectId, Unreadable};
 use expiry::Expiry;
 use holds::Holds;
 
@@ -44,6 +44,7 @@ const NO_ADVISORY: &str = "";
 impl<B: BlockStorage> Contents<B> {
     pub(crate) fn new(store: Store<B>, seed: u64) -> Self {
         Self {
+            has_erased: store.is_erasing(),
             store,
             consumers: Consumers::new(seed),
             holds: Holds::default(),
@@ -52,7 +53,6 @@ impl<B: BlockStorage> Contents<B> {
             schedules: ScheduleIndex::default(),
             was_purged: false,
             loading: Loading::Idle,
-            has_erased: false,
             released: Vec::new(),
         }
     }
@@ -99,13 +99,19 @@ impl<B: BlockStorage> Contents<B> {
         (&mut self.schedules, &mut self.store)
     }
 
+    /// Computes the due times of the schedules that are to restart. After an error, another call continues.
+    #[inline]
+    pub(crate) fn restart_schedules(&mut self) -> Result<(), Unreadable> {
+        self.schedules.restart(&mut self.store)
+    }
+
     pub(crate) fn loading(&self) -> Loading {
         self.loading
     }
 
     pub(crate) fn set_loading(&mut self, loading: Loading, time_ns: i64) {
         if std::mem::replace(&mut self.loading, loading) != Loading::Idle && loading == Loading::Idle {
-            self.schedules.skip_missed(&mut self.store, time_ns);
+            self.schedules.skip_missed(time_ns);
         }
     }
 

@@ -71,13 +71,16 @@ impl<B: BlockStorage> Contents<B> {
 
     pub(crate) fn apply_deliveries(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
         let (store, keeps_all) = (&mut self.store, ctx.config.retention == Retention::Limits);
-        let Some(consumer) = rest.u32().and_then(|number| self.consumers.for_deliveries(number)) else { return };
-        let mut released = std::mem::take(&mut self.released);
-        consumer.apply_deliveries(&mut rest, ctx, store, |seq| {
+        let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };
+        let (number, mut released) = (consumer.number, std::mem::take(&mut self.released));
+        let is_outside_filter = consumer.apply_deliveries(&mut rest, ctx, store, |seq| {
             if !keeps_all {
                 released.push(seq);
             }
         });
+        if is_outside_filter {
+            self.consumers.mark_refiltered(number);
+        }
         self.release_all(released, ctx);
     }
 

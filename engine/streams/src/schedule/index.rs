@@ -13,7 +13,7 @@ use crate::api::ClockStep;
 use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::times::parse_time;
 use crate::entry::InboundMessage;
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Store, Unreadable};
 
 /// After a backward clock step of up to this size, schedules wait for the clock so that no occurrence fires twice.
 const STEP_WAIT_NS_MAX: i64 = 3 * 3600 * 1_000_000_000;
@@ -41,8 +41,8 @@ pub(crate) struct ScheduleIndex {
     by_seq: BTreeMap<u64, Schedule>,
     by_subject: BTreeMap<Arc<[u8]>, u64>,
     by_due: BTreeSet<(i64, u64)>,
-    /// The schedules that could not be read when they were to restart, with the time of the restart.
-    unread: BTreeMap<u64, i64>,
+    /// The schedules whose due time `restart` has yet to compute, with the time of the restart. They do not fire.
+    restarts: BTreeMap<u64, i64>,
 }
 
 impl ScheduleIndex {
@@ -93,40 +93,36 @@ impl ScheduleIndex {
 
     /// Skips the past occurrences of repeating schedules that have produced no stored message. After a restore, those
     /// messages may have been consumed.
-    pub(crate) fn skip_missed(&mut self, store: &mut Store<impl BlockStorage>, now_ns: i64) {
-        let missed = self.due(now_ns).filter(|(_, firing)| firing.revision == 0).map(|(_, firing)| firing.seq);
-        self.restart(missed.collect(), store, now_ns);
+    pub(crate) fn skip_missed(&mut self, now_ns: i64) {
+        let missed = self.due(now_ns).filter(|(_, firing)| firing.revision == 0);
+        let missed: Vec<_> = missed.map(|(_, firing)| (firing.seq, now_ns)).collect();
+        self.restarts.extend(missed);
     }
 
-    /// Recomputes all due times after a clock that ran far ahead was corrected.
-    pub(crate) fn on_clock_step(&mut self, store: &mut Store<impl BlockStorage>, step: ClockStep) {
+    /// Restarts all schedules after a clock that ran far ahead was corrected.
+    pub(crate) fn on_clock_step(&mut self, step: ClockStep) {
         if step.by_ns > STEP_WAIT_NS_MAX {
-            self.restart(self.by_seq.keys().copied().collect(), store, step.to_ns);
+            self.restarts.extend(self.by_seq.keys().map(|&seq| (seq, step.to_ns)));
         }
     }
 
-    fn restart(&mut self, seqs: Vec<u64>, store: &mut Store<impl BlockStorage>, now_ns: i64) {
-        for seq in seqs {
-            let due_ns = match store.message(seq) {
-                Ok(message) => {
-                    let pattern = message.and_then(|message| ScheduleHeaders::parse(message.headers).parse_pattern());
-                    let Some(pattern) = pattern else { continue };
-                    Ok(pattern.next_ns(now_ns, now_ns))
-                }
-                Err(unreadable) => Err(unreadable),
-            };
+    /// Computes the due times of the schedules that are to restart. After an error, another call continues.
+    #[inline]
+    pub(crate) fn restart(&mut self, store: &mut Store<impl BlockStorage>) -> Result<(), Unreadable> {
+        while let Some((&seq, &now_ns)) = self.restarts.first_key_value() {
+            let message = store.message_for_entry(seq)?;
+            let pattern = message.and_then(|message| ScheduleHeaders::parse(message.headers).parse_pattern());
             if let Some(schedule) = self.take(seq) {
-                self.unread.extend(due_ns.is_err().then_some((seq, now_ns)));
-                self.insert(seq, Schedule { due_ns: due_ns.unwrap_or(now_ns), ..schedule });
+                let due_ns = pattern.map_or(schedule.due_ns, |pattern| pattern.next_ns(now_ns, now_ns));
+                self.insert(seq, Schedule { due_ns, ..schedule });
             }
         }
+        Ok(())
     }
 
-    /// Completes the restarts that met an unreadable message. Until then those schedules are due but do not fire.
-    pub(crate) fn retry_restarts(&mut self, store: &mut Store<impl BlockStorage>) {
-        for (seq, now_ns) in std::mem::take(&mut self.unread) {
-            self.restart(vec![seq], store, now_ns);
-        }
+    /// Returns whether a message defines an active schedule.
+    pub(crate) fn contains(&self, seq: u64) -> bool {
+        self.by_seq.contains_key(&seq)
     }
 
     pub(crate) fn due_ns(&self) -> Option<i64> {
@@ -135,7 +131,7 @@ impl ScheduleIndex {
 
     /// Iterates over the occurrences that are due, with their times, oldest first.
     pub(crate) fn due(&self, now_ns: i64) -> impl Iterator<Item = (i64, Firing)> + '_ {
-        let due = self.by_due.range(..=(now_ns, u64::MAX)).filter(|(_, seq)| !self.unread.contains_key(seq));
+        let due = self.by_due.range(..=(now_ns, u64::MAX)).filter(|(_, seq)| !self.restarts.contains_key(seq));
         due.filter_map(|&(due_ns, seq)| Some((due_ns, Firing { seq, revision: self.by_seq.get(&seq)?.revision })))
     }
 
@@ -152,7 +148,7 @@ impl ScheduleIndex {
 
     fn take(&mut self, seq: u64) -> Option<Schedule> {
         let schedule = self.by_seq.remove(&seq)?;
-        self.unread.remove(&seq);
+        self.restarts.remove(&seq);
         self.by_subject.remove(&schedule.subject);
         self.by_due.remove(&(schedule.due_ns, seq));
         Some(schedule)

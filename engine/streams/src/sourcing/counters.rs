@@ -60,7 +60,7 @@ fn add(mut counter: Counter, message: &InboundMessage<'_>) -> Option<CounterMess
 
 /// Returns `None` if the subject's last message is not a valid counter.
 fn load(subject: &[u8], store: &mut Store<impl BlockStorage>) -> Option<Counter> {
-    let Some(seq) = store.subject_by_name(subject).map(|subject| subject.last) else { return Some(Counter::default()) };
+    let Some(seq) = store.last_for_entry(subject) else { return Some(Counter::default()) };
     let last = store.pinned(seq)?;
     let sources = serde_json::from_slice(find_header(last.headers, SOURCES).unwrap_or(b"{}")).ok()?;
     let counter = Counter { total: parse_total(last.payload)?, sources };

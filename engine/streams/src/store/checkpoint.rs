@@ -4,7 +4,7 @@
 //! a separate index file, written once. Two state files are written alternately. The older one is used if the newer is
 //! corrupt, so the Raft log keeps all entries after the older one.
 //!
-//! `[magic][u64 number][store][extra][lost messages, if any][summaries, if any][u32 checksum]`
+//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][summaries, if any][u32 checksum]`
 //!
 //! The summaries hold what is otherwise computed from all indexes, so that a large store opens without reading them.
 
@@ -28,7 +28,7 @@ const IN_FILE: u8 = 0;
 const IN_FILE_WITH_GAPS: u8 = 1;
 const INLINE: u8 = 2;
 const INLINE_SPARSE: u8 = 3;
-/// The first byte of the summaries. That of the lost messages is 1.
+/// The first byte of the summaries. That of the lost messages is 1, and that of the erasures 3.
 const SUMMARIES: u8 = 2;
 /// With fewer slots in index files per subject, reading the indexes costs little more than reading the subjects.
 const SUMMARIZED_SLOTS_PER_SUBJECT_MIN: usize = 8;
@@ -71,6 +71,7 @@ impl<B: BlockStorage> Store<B> {
         store.restore(&mut rest, &mut opened.warnings).ok_or_else(|| corrupt("the state file is malformed"))?;
         opened.extra = Some(rest.string().ok_or_else(|| corrupt("the state file is truncated"))?.to_vec());
         store.lost.restore(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
+        store.erasures.restore(&mut rest, store.checkpoints).ok_or_else(|| corrupt("the state file is truncated"))?;
         // Indexes that fit in the cache are loaded now, which also links their messages.
         let is_lazy = !options.keeps_indexes && !store.cache.has_room(store.slots_in_files() * SLOT_BYTES);
         if is_lazy && rest.u8() == Some(SUMMARIES) {
@@ -93,6 +94,7 @@ impl<B: BlockStorage> Store<B> {
         Writer(image.open()).u32(extra.bytes() as u32);
         image.append(extra);
         self.lost.save(image.open());
+        self.erasures.save(&mut Writer(image.open()));
         let before = image.open().len();
         self.save_summaries(&mut Writer(image.open()));
         self.block_list_bytes = entry_bytes + image.open().len() - before;

@@ -21,6 +21,8 @@ pub struct CheckpointWrites {
     /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
     obsolete: Vec<(FileName, u64)>,
     removed: Vec<FileName>,
+    /// Why a file is still in `obsolete`.
+    removal_error: Option<String>,
     result: Result<(), StorageError>,
 }
 
@@ -35,7 +37,12 @@ impl CheckpointWrites {
     pub fn perform(&mut self, files: &mut impl BlockStorage) {
         self.result = self.write(files);
         if self.result.is_ok() {
-            self.obsolete.retain(|&(name, _)| files.remove(name).map(|()| self.removed.push(name)).is_err());
+            self.obsolete.retain(|&(name, _)| {
+                let removed = files.remove(name).map(|()| self.removed.push(name));
+                removed
+                    .map_err(|error| self.removal_error = Some(format!("{name} cannot be deleted: {error}")))
+                    .is_err()
+            });
         }
     }
 
@@ -115,9 +122,11 @@ impl<B: BlockStorage> Store<B> {
         if let Some(error) = &self.write_error {
             return Err(error.clone());
         }
-        self.dirty.sort_unstable();
         self.dirty.dedup();
         self.dirty.retain(|&block| self.segments.iter().rev().any(|segment| segment.block == block));
+        self.overwrite_erased();
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
         // After a failed fsync, data may never reach the disk even if a later one succeeds.
         for block in self.sync_failed.clone() {
             self.rewrite_block(block)?;
@@ -136,12 +145,24 @@ impl<B: BlockStorage> Store<B> {
         }
         let (state, image) = (FileName::State((self.checkpoints % 2) as u8), self.encode_state(extra));
         self.checkpoints += 1;
-        let is_unreferenced = |(_, since): &(FileName, u64)| self.exports == 0 && since + 2 <= self.checkpoints;
-        let (obsolete, kept) = std::mem::take(&mut self.obsolete).into_iter().partition(is_unreferenced);
+        let files = std::mem::take(&mut self.obsolete).into_iter();
+        let (obsolete, kept) =
+            files.partition(|&(name, since)| self.is_unreferenced(since) && !self.erasures.holds(name));
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
         let last_seq = self.totals.last_seq;
-        Ok(CheckpointWrites { indexes, blocks, state, image, last_seq, obsolete, removed: Vec::new(), result: Ok(()) })
+        let (removed, removal_error) = Default::default();
+        Ok(CheckpointWrites {
+            indexes,
+            blocks,
+            state,
+            image,
+            last_seq,
+            obsolete,
+            removed,
+            removal_error,
+            result: Ok(()),
+        })
     }
 
     /// Leaves what was not performed to the next checkpoint.
@@ -169,6 +190,9 @@ impl<B: BlockStorage> Store<B> {
         }
         writes.result.inspect_err(|_| self.checkpoints -= 1)?;
         self.checkpointed_seq = writes.last_seq;
+        if !std::mem::replace(&mut self.has_removal_error, writes.removal_error.is_some()) {
+            writes.removal_error.into_iter().for_each(|error| self.report(format!("{error}; this is retried")));
+        }
         match self.compress {
             true => self.compress_full_blocks(),
             false => Ok(()),

@@ -56,7 +56,9 @@ impl<B: BlockStorage> Store<B> {
         }
         if tail.write(&mut self.blocks).is_err() {
             // Checkpoint without compacting: on a full disk, the checkpoint is what frees space.
-            let _removed = self.blocks.remove(FileName::Block(block));
+            if self.blocks.remove(FileName::Block(block)).is_err() {
+                self.obsolete.push((FileName::Block(block), self.checkpoints));
+            }
             self.next_block += 1;
             return false;
         }

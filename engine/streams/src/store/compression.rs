@@ -114,6 +114,7 @@ impl<B: BlockStorage> Store<B> {
             segment.end as usize > BLOCK_HEADER_BYTES
                 && !self.compressed.contains(&segment.block)
                 && !self.dirty.contains(&segment.block)
+                && self.unwritten_tails.iter().all(|tail| tail.block != segment.block)
                 && unreadable.next_from(segment.first).is_none_or(|seq| seq >= segment.end_seq())
         };
         for at in (0..full).filter(is_due).take(BLOCKS_PER_CHECKPOINT).collect::<Vec<_>>() {
@@ -121,7 +122,10 @@ impl<B: BlockStorage> Store<B> {
             if examined.unreadable.is_empty() && examined.image.faults.is_empty() {
                 self.blocks.replace(FileName::Compressed(block), &compress_block(&examined.image.bytes))?;
                 self.compressed.insert(block);
-                self.blocks.remove(FileName::Block(block))?;
+                self.stale_records.remove(&block);
+                if self.blocks.remove(FileName::Block(block)).is_err() {
+                    self.obsolete.push((FileName::Block(block), self.checkpoints));
+                }
             } else {
                 self.damage.suspects.insert(block);
             }
@@ -129,14 +133,14 @@ impl<B: BlockStorage> Store<B> {
         Ok(())
     }
 
-    /// Zeroes a range of a compressed block whose uncompressed size is `block_end`.
+    /// Zeroes ranges of a compressed block whose uncompressed size is `block_end`.
     pub(super) fn erase_compressed(
         &mut self,
         (block, block_end): (u64, u32),
-        content: std::ops::Range<usize>,
+        ranges: impl Iterator<Item = std::ops::Range<u64>>,
     ) -> Result<(), StorageError> {
         let mut bytes = BlockImage::read_without_faults(&self.blocks, (block, true), 0..block_end as usize)?;
-        bytes.get_mut(content).unwrap_or_default().fill(0);
+        ranges.for_each(|range| bytes.get_mut(range.start as usize..range.end as usize).unwrap_or_default().fill(0));
         self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))
     }
 }

@@ -16,6 +16,14 @@ const PAGE_BYTES: usize = 4 << 10;
 /// With more read errors than this in one block, the fault is the disk's or the system's and not the block's.
 const FAULTS_MAX: usize = 64;
 
+/// A block that is not replaced before two more checkpoints.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WaitingRepair {
+    /// The checkpoint count since which the block has needed this many copies.
+    pub(super) since: u64,
+    pub(super) copies: usize,
+}
+
 /// The unreadable messages of a store.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
@@ -29,8 +37,11 @@ pub(super) struct Damage {
     pub(super) suspects: BTreeSet<u64>,
     /// Blocks that need a new file even if their messages can be read, as through a descriptor of a deleted file.
     pub(super) broken: BTreeSet<u64>,
+    pub(super) waiting: BTreeMap<u64, WaitingRepair>,
     /// Messages that no replica can supply, and that a committed entry removes. Earlier entries are applied without them.
     pub(super) given_up: SeqSet,
+    /// The current entry may have been applied before, with those messages.
+    pub(super) repeats_entry: bool,
     /// Lines for the log.
     pub(super) findings: Vec<String>,
 }
@@ -176,6 +187,11 @@ impl<B: BlockStorage> Store<B> {
         self.damage.system_error.as_deref()
     }
 
+    /// Adds a line for the log, which the repair passes on.
+    pub(crate) fn report(&mut self, finding: String) {
+        self.damage.findings.push(finding);
+    }
+
     /// Takes the descriptions of the damage found since the last call.
     pub fn take_findings(&mut self) -> Vec<String> {
         [self.take_index_findings(), std::mem::take(&mut self.damage.findings)].concat()
@@ -201,6 +217,17 @@ impl<B: BlockStorage> Store<B> {
 
     pub(crate) fn is_given_up(&self, seq: u64) -> bool {
         self.damage.is_given_up(seq)
+    }
+
+    /// Says whether the current entry may have been applied before, with the messages that are given up.
+    pub(crate) fn set_repeats_entry(&mut self, repeats_entry: bool) {
+        self.damage.repeats_entry = repeats_entry;
+    }
+
+    /// Returns whether a message is lost that the first application of the current entry may have read. The entry must
+    /// then decide as it most likely did, so that later messages keep their sequences.
+    pub(crate) fn is_lost_to_replay(&self, seq: u64) -> bool {
+        self.damage.repeats_entry && self.damage.is_given_up(seq)
     }
 
     pub(crate) fn end_giving_up(&mut self) {
@@ -311,7 +338,10 @@ impl<B: BlockStorage> Store<B> {
                 self.copies.insert(seq, record.to_vec());
             }
             match self.copies.contains_key(&seq) {
-                true => self.damage.forget(seq),
+                true => {
+                    self.damage.forget(seq);
+                    failure.system_error.iter().for_each(|error| self.damage.on_system_error(error, block));
+                }
                 false => self.damage.note(&failure, block),
             }
             unreadable.push(failure);
@@ -333,6 +363,7 @@ impl<B: BlockStorage> Store<B> {
         }
         if self.copies.is_empty() && !self.lacks_index() {
             self.damage.system_error = None;
+            self.damage.waiting.clear();
         }
     }
 }

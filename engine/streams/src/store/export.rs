@@ -1,12 +1,13 @@
 //! Snapshot export and import: a checkpoint's files, in chunks.
 //!
-//! Blocks are append-only, so they can be exported while the store is in use. Obsolete files are kept until the export
-//! ends. The receiver opens the complete set of files as its own store.
+//! Blocks are append-only, so they can be exported while the store is in use. Obsolete files and erased records are kept
+//! until the export ends. The receiver opens the complete set of files as its own store.
 //!
 //! Each block is verified before it is sent, and newly found damage ends the export. The state file lists the damage that
 //! was known at the start, so the receiver never takes it for intact data.
 
 use super::damage::BlockImage;
+use super::erasure::Erasures;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
@@ -21,6 +22,8 @@ pub struct Export {
     offset: u64,
     /// The messages that the state file lists as damaged.
     corrupt: SeqSet,
+    /// What the state file lists as securely deleted. It is not sent.
+    erased: Erasures,
 }
 
 impl<B: BlockStorage> Store<B> {
@@ -40,7 +43,13 @@ impl<B: BlockStorage> Store<B> {
             }
         }
         self.exports += 1;
-        Ok(Export { state: bytes, files, offset: 0, corrupt: self.damage.corrupt.clone() })
+        Ok(Export {
+            state: bytes,
+            files,
+            offset: 0,
+            corrupt: self.damage.corrupt.clone(),
+            erased: self.erasures.clone(),
+        })
     }
 
     /// Returns the next chunk with at most `bytes_max` file bytes, or `None` at the end. Fails if it finds a
@@ -81,6 +90,7 @@ impl<B: BlockStorage> Store<B> {
                 (FileName::Block(block), _) => {
                     let (block, start) = ((block, self.compressed.contains(&block)), export.offset as usize);
                     buffer.copy_from_slice(&BlockImage::read_without_faults(&self.blocks, block, start..start + size)?);
+                    export.erased.hide(block.0, export.offset, buffer);
                 }
                 _ => self.blocks.read(name, export.offset, buffer).map_err(missing)?,
             }
@@ -114,6 +124,9 @@ impl<B: BlockStorage> Store<B> {
     /// Ends an export, allowing obsolete files to be deleted.
     pub fn end_export(&mut self, _export: Export) {
         self.exports = self.exports.saturating_sub(1);
+        if self.options.in_memory {
+            self.overwrite_erased();
+        }
     }
 }
 

@@ -84,6 +84,10 @@ pub trait BlockStorage {
     }
     /// Hints at the file's final size, so that in-memory storage can avoid reallocation.
     fn reserve(&mut self, _name: FileName, _bytes: usize) {}
+    /// Returns a limit on the size of blocks, with which a simulation fills many of them in a short run.
+    fn block_bytes_max(&self) -> u32 {
+        u32::MAX
+    }
     /// Fills `buffer` from `offset`.
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError>;
     /// Returns how many bytes are worth reading when a smaller range is needed.

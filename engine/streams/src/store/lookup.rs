@@ -4,6 +4,7 @@
 //! and cache each match result. Both load an evicted index only if the block's summary does not answer.
 
 use std::convert::Infallible;
+use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
 
@@ -328,50 +329,43 @@ impl<B: BlockStorage> Store<B> {
         .unwrap_or(i64::MIN)
     }
 
-    /// The first message published at `time_ns` or later.
+    /// The first message published at `time_ns` or later. It reads only the block in which that time falls.
     pub fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, Unreadable> {
-        self.search_time(time_ns, Self::time_of)
+        let after = self.segments.partition_point(|segment| segment.first_time_ns < time_ns);
+        let block = after.checked_sub(1).map_or(0..0, |at| self.segments[at].first..self.segments[at].end_seq());
+        self.search_time(time_ns, block, Self::time_of)
     }
 
     /// Pins the messages that [`Store::pinned_seq_at`] reads.
     pub(crate) fn pin_seq_at(&mut self, time_ns: i64) -> Result<(), Unreadable> {
         let pin = |store: &mut Self, seq| store.pin(seq).map(|()| store.pinned(seq).map(|message| message.time_ns));
-        self.search_time(time_ns, pin).map(drop)
+        self.search_time(time_ns, self.totals.first_seq..self.totals.last_seq + 1, pin).map(drop)
     }
 
-    /// Like `seq_at`, while an entry is applied.
+    /// Like `seq_at`, while an entry is applied. Timestamps are out of order after a clock step, and the result then
+    /// depends on which messages are read. This search therefore ignores the blocks, which differ between replicas.
     pub(crate) fn pinned_seq_at(&mut self, time_ns: i64) -> Option<u64> {
         let time_of = |store: &mut Self, seq| Ok::<_, Infallible>(store.pinned(seq).map(|message| message.time_ns));
-        let Ok(found) = self.search_time(time_ns, time_of);
+        let Ok(found) = self.search_time(time_ns, self.totals.first_seq..self.totals.last_seq + 1, time_of);
         found
     }
 
+    /// Returns the first message of `seqs` that is not older than `time_ns`, or else the first one after them.
     fn search_time<E>(
         &mut self,
         time_ns: i64,
+        mut seqs: Range<u64>,
         mut time_of: impl FnMut(&mut Self, u64) -> Result<Option<i64>, E>,
     ) -> Result<Option<u64>, E> {
-        let after = self.segments.partition_point(|segment| segment.first_time_ns < time_ns);
-        if let Some(at) = after.checked_sub(1) {
-            let (mut low, mut high) = (0, self.segments[at].slots());
-            while low < high {
-                let middle = (low + high) / 2;
-                let slot = self.segments[at].next_live(middle);
-                let seq = self.segments[at].seq(slot);
+        while !seqs.is_empty() {
+            let middle = seqs.start.midpoint(seqs.end);
+            match self.next_from(middle).filter(|&seq| seq < seqs.end) {
                 // A lost message has no time. Counting it as later makes the result too early at worst.
-                if slot < high && time_of(self, seq)?.is_some_and(|time| time < time_ns) {
-                    low = slot + 1;
-                } else {
-                    high = middle;
-                }
-            }
-            let segment = &self.segments[at];
-            let slot = segment.next_live(low);
-            if slot < segment.slots() {
-                return Ok(Some(segment.seq(slot)));
+                Some(seq) if time_of(self, seq)?.is_some_and(|time| time < time_ns) => seqs.start = seq + 1,
+                _ => seqs.end = middle,
             }
         }
-        Ok(self.segments.get(after).and_then(|segment| self.next_from(segment.first)))
+        Ok(self.next_from(seqs.start))
     }
 
     /// Returns the last sequence up to `up_to` of each matching subject, sorted.

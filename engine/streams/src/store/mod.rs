@@ -4,8 +4,10 @@
 //! ([`segment`]) stay in memory. A block's index takes twelve bytes per message, and is [loaded](loading) when needed.
 //! Blocks are written lazily; a restart loads the last [`checkpoint`] and replays the Raft log from there.
 //!
-//! A block is never appended to after a restart, so checkpointed data changes only by erasure and [`repair`]. A file is
-//! deleted only when no checkpoint refers to it. [`invariants`] has the rules for the state in memory.
+//! A record stays readable for as long as a checkpoint or a snapshot has its message, because a replay may read it
+//! ([`Store::is_unreferenced`]). Only then is its file deleted or the record [overwritten](erasure). [`compression`] and
+//! [`repair`] replace a file with one that has the same records, and a block is never appended to after a restart.
+//! [`invariants`] has the rules for the state in memory.
 
 mod cache;
 mod checkpoint;
@@ -39,6 +41,7 @@ mod tail;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
@@ -58,6 +61,7 @@ pub use subjects::{Subject, SubjectId};
 
 use cache::ReadCache;
 use damage::Damage;
+use erasure::Erasures;
 use loading::Loading;
 use planned::PlannedBlock;
 use read::SingleReads;
@@ -144,10 +148,13 @@ pub struct Store<B: BlockStorage> {
     compress: bool,
     /// Blocks that are stored compressed.
     compressed: BTreeSet<u64>,
-    /// The file lengths of the blocks that have [stale records](erasure) after their end.
-    stale_until: BTreeMap<u64, u64>,
+    /// The [stale records](erasure) after the end of a block, by block.
+    stale_records: BTreeMap<u64, Range<u64>>,
+    erasures: Erasures,
     /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
     obsolete: Vec<(FileName, u64)>,
+    /// The last checkpoint has failed to delete one of them, which is reported.
+    has_removal_error: bool,
     /// Blocks written since their last fsync. `sync_failed` lists those whose fsync failed.
     dirty: Vec<u64>,
     sync_failed: Vec<u64>,
@@ -173,7 +180,8 @@ pub struct Store<B: BlockStorage> {
 }
 
 impl<B: BlockStorage> Store<B> {
-    fn empty(blocks: B, options: StoreOptions) -> Self {
+    fn empty(blocks: B, mut options: StoreOptions) -> Self {
+        options.block_bytes = options.block_bytes.min(blocks.block_bytes_max());
         Self {
             cache: blocks.index_cache(),
             loading: Loading::default(),
@@ -193,8 +201,10 @@ impl<B: BlockStorage> Store<B> {
             next_block: 0,
             compress: false,
             compressed: BTreeSet::new(),
-            stale_until: BTreeMap::new(),
+            stale_records: BTreeMap::new(),
+            erasures: Erasures::default(),
             obsolete: Vec::new(),
+            has_removal_error: false,
             dirty: Vec::new(),
             sync_failed: Vec::new(),
             checkpoints: 0,
@@ -255,6 +265,12 @@ impl<B: BlockStorage> Store<B> {
     /// Returns the last sequence in the newest checkpoint. A replay of the log would store the later messages again.
     pub(crate) fn checkpointed_seq(&self) -> u64 {
         self.checkpointed_seq
+    }
+
+    /// Returns whether nothing can read what became obsolete at the checkpoint count `since`: both checkpoints were taken
+    /// after that, and no snapshot is being sent. A memory stream is never replayed.
+    fn is_unreferenced(&self, since: u64) -> bool {
+        self.exports == 0 && (self.options.in_memory || since + 2 <= self.checkpoints)
     }
 
     /// Estimates the bytes that two checkpoints would free.
@@ -512,10 +528,11 @@ impl<B: BlockStorage> Store<B> {
     fn retire_segment(&mut self, segment: &Segment) {
         self.unwritten_tails.retain(|tail| tail.block != segment.block);
         self.pages.invalidate(segment.block);
+        self.stale_records.remove(&segment.block);
         self.damage.broken.remove(&segment.block);
         self.loading.unavailable.get_mut().remove(&segment.block);
-        if self.options.in_memory && self.exports == 0 {
-            let _ = self.blocks.remove(FileName::Block(segment.block)); // no checkpoint refers to it
+        let name = FileName::Block(segment.block);
+        if self.is_unreferenced(self.checkpoints) && self.blocks.remove(name).is_ok() {
             return;
         }
         self.obsolete.push((self.file_of(segment.block), self.checkpoints));

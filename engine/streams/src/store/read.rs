@@ -5,7 +5,7 @@ use std::fmt;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message};
 use super::tail::Tail;
-use super::{index_file, Store};
+use super::{index_file, Store, Subject};
 
 /// Loading an index takes about as long as reading this many of its entries one by one.
 const SINGLE_READS_MAX: u32 = 32;
@@ -139,9 +139,17 @@ impl<B: BlockStorage> Store<B> {
         Ok(())
     }
 
+    /// Returns the message that an entry takes as the last one of a subject. A replay passes over lost ones.
+    pub(crate) fn last_for_entry(&self, subject: &[u8]) -> Option<u64> {
+        let id = self.subjects.find(subject)?;
+        let Subject { first, last, .. } = *self.subjects.get(id)?;
+        let mut seqs = std::iter::successors(Some(last), |&seq| (seq > first).then(|| self.previous_of(id, seq))?);
+        seqs.find(|&seq| !self.is_lost_to_replay(seq))
+    }
+
     /// Pins the last message of a subject, if it has any.
     pub(crate) fn pin_last(&mut self, subject: &[u8]) -> Result<(), Unreadable> {
-        self.subject_by_name(subject).map(|subject| subject.last).map_or(Ok(()), |seq| self.pin(seq))
+        self.last_for_entry(subject).map_or(Ok(()), |seq| self.pin(seq))
     }
 
     /// Returns a message that was pinned or has just been stored. `None` means that it does not exist or is lost.

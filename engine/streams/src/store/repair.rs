@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::compression::compress_block;
-use super::damage::{Examined, UNKNOWN_SUBJECT};
+use super::damage::{Examined, WaitingRepair, UNKNOWN_SUBJECT};
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message, BLOCK_HEADER_BYTES};
 use super::{SeqSet, Store};
@@ -88,6 +88,15 @@ impl<B: BlockStorage> Store<B> {
         found
     }
 
+    /// Passes over the next `count` sequences, records them as lost and returns them.
+    pub(crate) fn skip_lost(&mut self, count: u64) -> SeqSet {
+        let (first, mut skipped) = (self.totals.last_seq + 1, SeqSet::default());
+        self.skip_to(self.totals.last_seq.saturating_add(count));
+        skipped.insert_range(first..=self.totals.last_seq);
+        self.lost.seqs.add_all(&skipped);
+        skipped
+    }
+
     /// Takes a copy of a message that cannot be read. Ignores that of any other message.
     pub fn accept_copy(&mut self, message: Message<'_>) -> Result<(), CopyMismatch> {
         let seq = message.seq;
@@ -133,6 +142,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Durably writes the copies for a block into it. Returns `None` if the file turned out not to need it.
     pub fn repair_block(&mut self, block: u64) -> Result<Option<RepairedBlock>, StorageError> {
+        let waited = self.damage.waiting.remove(&block);
         let Some(examined) = self.examine_for_repair(block)? else {
             self.damage.broken.remove(&block);
             return Ok(None);
@@ -146,6 +156,9 @@ impl<B: BlockStorage> Store<B> {
         if copied.is_empty() && !(missing.is_empty() && self.damage.broken.contains(&block)) {
             return Ok(None);
         }
+        if !image.faults.is_empty() && self.must_keep_file(block, copied.len(), waited) {
+            return Ok(None);
+        }
         let seqs = self.index_copies(copied.iter().map(|one| one.seq).collect())?;
         if seqs.is_empty() && !copied.is_empty() {
             return Ok(None);
@@ -156,7 +169,7 @@ impl<B: BlockStorage> Store<B> {
             _ => self.blocks.replace(file, &bytes)?,
         }
         self.pages.invalidate(block);
-        self.stale_until.remove(&block);
+        self.stale_records.remove(&block);
         self.damage.broken.remove(&block);
         self.sync_failed.retain(|failed| *failed != block);
         if let Some(at) = self.position_of(block).filter(|_| self.damage.system_error.is_some()) {
@@ -167,6 +180,31 @@ impl<B: BlockStorage> Store<B> {
         }
         seqs.iter().for_each(|seq| _ = self.copies.remove(seq));
         Ok(Some(RepairedBlock { file, messages: seqs.len() as u64 }))
+    }
+
+    /// Returns whether a block with read errors cannot be replaced yet. The new file has `copies` records in the place of
+    /// the unreadable part. It would lack the removed ones there, which may be intact and which a replay may read.
+    fn must_keep_file(&mut self, block: u64, copies: usize, waited: Option<WaitingRepair>) -> bool {
+        let Some(segment) = self.position_of(block).map(|at| &self.segments[at]) else { return false };
+        // After a failed fsync, it is the checkpoints that wait for the repair.
+        if segment.live_bytes + BLOCK_HEADER_BYTES as u64 == u64::from(segment.end) || self.sync_failed.contains(&block)
+        {
+            return false;
+        }
+        let since = waited.filter(|waited| waited.copies == copies).map_or(self.checkpoints, |waited| waited.since);
+        let must_keep = self.is_checkpointing || !self.is_unreferenced(since);
+        self.damage.waiting.extend(must_keep.then_some((block, WaitingRepair { since, copies })));
+        must_keep
+    }
+
+    /// Returns whether a block is not replaced before further checkpoints. Its copies are served from memory meanwhile.
+    pub fn repair_awaits_checkpoints(&self) -> bool {
+        !self.copies.is_empty() && self.damage.waiting.values().any(|waiting| waiting.since + 2 > self.checkpoints)
+    }
+
+    /// Returns whether a secure delete or a repair waits until no checkpoint has some removed messages.
+    pub fn awaits_checkpoints(&self) -> bool {
+        self.is_erasing() || self.repair_awaits_checkpoints()
     }
 
     /// Examines a block, and closes it if it is active and needs repair. Returns `None` if the store no longer has it.
@@ -205,7 +243,11 @@ impl<B: BlockStorage> Store<B> {
             let Some(record) = self.copies.get(&seq) else { continue };
             let Some(message) = record::read(record) else { continue };
             match self.segments[at].fill_slot(slot, self.subjects.intern(message.subject), record.len() as u32) {
-                true => has_filled = true,
+                true => {
+                    let (offset, length) = self.segments[at].index().map_or((0, 0), |index| index.extent(slot));
+                    self.erasures.spare(self.segments[at].block, offset.into()..u64::from(offset + length));
+                    has_filled = true;
+                }
                 false => {
                     result = Err(StorageError::Failed(format!("the copy of message {seq} does not fit into its block")))
                 }

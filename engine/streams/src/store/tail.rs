@@ -2,6 +2,8 @@
 //!
 //! Until the next checkpoint its contents may be lost, because the WAL has them.
 
+use std::ops::Range;
+
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message, BLOCK_HEADER_BYTES};
 use crate::formats::PayloadFileName;
@@ -109,15 +111,12 @@ impl Tail {
         self.bytes.get(from..from + length)
     }
 
-    /// Erases a record in the buffer. The caller erases it in the file.
-    pub(super) fn erase(&mut self, offset: u64, length: u32) {
+    /// Zeroes the buffered part of a range of the block. The caller erases it in the file.
+    pub(super) fn erase(&mut self, range: Range<u64>) {
         self.abandon_plan();
-        let Some(from) = offset.checked_sub(self.start) else { return };
-        if let Some(record) = self.bytes.get_mut(from as usize..from as usize + length as usize) {
-            if let Some(content) = record.get_mut(record::erasable_range(length)) {
-                content.fill(0);
-            }
-        }
+        let end = self.start + self.bytes.len() as u64;
+        let [from, to] = [range.start, range.end].map(|at| (at.clamp(self.start, end) - self.start) as usize);
+        self.bytes[from..to].fill(0);
     }
 
     pub(super) fn capacity(&self) -> usize {

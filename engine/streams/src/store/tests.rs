@@ -188,9 +188,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
                 assert!(opened.extra.is_some() && opened.warnings.is_empty(), "{:?}", opened.warnings);
                 store = reopened;
                 store.set_compression(compress);
-                // An erased message reappears as corrupt until log replay erases it again.
                 model = saved.clone();
-                model.messages.retain(|&seq, _| store.message(seq).is_ok() || store.remove(seq).is_none());
             }
         }
         assert_eq!(store.check_invariants(), Ok(()), "after {step:?}");
@@ -265,12 +263,48 @@ fn full_blocks_are_compressed_when_enabled() {
     (0..10).for_each(|_| store.checkpoint(b"2").unwrap());
     assert!(size(&store) < before);
     assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
+}
+
+/// Returns whether a removed message's record can still be read.
+fn has_record<B: BlockStorage>(store: &mut Store<B>, seq: u64) -> bool {
+    store.removed_message(seq).is_some()
+}
+
+#[test]
+fn erased_record_is_overwritten_once_no_checkpoint_has_it_even_after_a_restart() {
+    for (compress, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut store = store_with_messages(100);
+        store.set_compression(compress);
+        (0..10).for_each(|_| store.checkpoint(b"1").unwrap());
+        store.erase(7);
+        if restarts {
+            store.checkpoint(b"2").unwrap();
+            store = Store::open(store.into_blocks(), options(false)).unwrap().0;
+        }
+        (0..2).for_each(|_| store.checkpoint(b"3").unwrap());
+        assert!(store.is_erasing() && has_record(&mut store, 7));
+        store.checkpoint(b"4").unwrap();
+        let (mut store, opened) = Store::open(store.into_blocks(), options(false)).unwrap();
+        assert!(opened.warnings.is_empty() && !store.is_erasing() && !has_record(&mut store, 7));
+        assert!([6, 8].iter().all(|&seq| store.message(seq).unwrap().is_some()));
+    }
+}
+
+#[test]
+fn snapshot_has_the_messages_of_its_checkpoint_and_none_that_was_erased_before() {
+    let (mut store, mut copy) = (store_with_messages(100), MemoryBlocks::default());
     store.erase(7);
-    let (mut store, opened) = Store::open(store.into_blocks(), options(false)).unwrap();
-    assert_eq!(
-        (opened.warnings.len(), store.message(7).is_err(), store.message(8).unwrap().is_some()),
-        (0, true, true)
-    );
+    let mut export = store.export(b"1").unwrap();
+    store.erase(8);
+    (0..4).for_each(|_| store.checkpoint(b"2").unwrap());
+    while let Some(chunk) = store.next_chunk(&mut export, 100).unwrap() {
+        assert_eq!(import(&mut copy, &chunk), Ok(true));
+    }
+    let (mut copy, _) = Store::open(Disk(copy), options(false)).unwrap();
+    assert!(!has_record(&mut copy, 7) && copy.message(8).unwrap().is_some());
+    store.end_export(export);
+    store.checkpoint(b"3").unwrap();
+    assert!(!store.is_erasing() && !has_record(&mut store, 8));
 }
 
 #[test]

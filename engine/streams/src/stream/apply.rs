@@ -8,7 +8,7 @@ use super::consumer_commands;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
-use crate::dead_letters::has_dead_letters;
+use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
 use crate::formats::Format;
@@ -50,28 +50,33 @@ impl<B: BlockStorage> Stream<B> {
             self.log.set_applied(index);
             return Ok(());
         };
-        if !std::mem::replace(&mut cursor.is_begun, true) {
-            self.begin_entry(data, format, time_ns, out);
+        if !cursor.is_begun {
+            if self.replay.includes(index) {
+                self.check_replay(data)?;
+            }
+            cursor.is_begun = true;
+            self.begin_entry(data, format, time_ns);
         }
         for (kind, body) in records.skip(cursor.records) {
-            self.finish_expiry(out)?;
+            self.finish_steps(out)?;
             match kind {
                 RecordKind::Publishes => self.apply_publishes(body, cursor, out)?,
                 _ => self.apply_record(index, kind, body, out)?,
             }
             (cursor.records, cursor.publishes) = (cursor.records + 1, 0);
         }
-        self.finish_expiry(out)?;
+        self.finish_steps(out)?;
         self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
         self.contents.store().check_no_miss()?;
         self.log.set_applied(index);
         self.log.end_entry(self.contents.store());
+        self.replay.on_applied(index, self.contents.store().totals().last_seq);
         self.contents.store_mut().end_plans(index);
         self.contents.store_mut().reclaim_memory();
         Ok(())
     }
 
-    fn begin_entry(&mut self, data: &[u8], format: Format, time_ns: i64, out: &mut Effects) {
+    fn begin_entry(&mut self, data: &[u8], format: Format, time_ns: i64) {
         if self.env.time_ns() == i64::MIN {
             self.adopt_first_seq(data);
         }
@@ -86,10 +91,9 @@ impl<B: BlockStorage> Stream<B> {
         if let Some(step) = self.env.advance_clock(time_ns) {
             self.ingest.on_clock_step(step);
             self.publisher.on_clock_step(step);
-            let (schedules, store) = self.contents.schedules_mut();
-            schedules.on_clock_step(store, step);
+            self.contents.schedules_mut().0.on_clock_step(step);
         }
-        self.expire(out);
+        self.must_expire = true;
     }
 
     fn apply_publishes(&mut self, body: &[u8], cursor: &mut Cursor, out: &mut Effects) -> Result<(), Unreadable> {
@@ -133,7 +137,10 @@ impl<B: BlockStorage> Stream<B> {
                 }
                 sourcing.apply(Reader(body), ingest, contents, ctx)
             }
-            RecordKind::DeadLetter => self.dead_letters.apply(Reader(body), ingest, contents, ctx),
+            RecordKind::DeadLetter => {
+                given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq))?;
+                self.dead_letters.apply(Reader(body), ingest, contents, ctx)
+            }
             RecordKind::Command => match Loss::read(Reader(body)) {
                 Some(loss) => self.apply_loss(&loss, out),
                 None => {
@@ -149,20 +156,21 @@ impl<B: BlockStorage> Stream<B> {
         Ok(())
     }
 
-    /// Expires messages, message IDs and idle batches. If that stops at an unreadable message, `finish_expiry` goes on.
-    pub(super) fn expire(&mut self, out: &mut Effects) {
-        self.must_expire = true;
-        let _retried = self.finish_expiry(out);
-    }
-
+    /// Takes the steps that a new entry or a command has left, because each may stop at an unreadable message: it restarts
+    /// schedules, expires messages, message IDs and idle batches, and completes an update.
     #[inline]
-    fn finish_expiry(&mut self, out: &mut Effects) -> Result<(), Unreadable> {
+    fn finish_steps(&mut self, out: &mut Effects) -> Result<(), Unreadable> {
+        self.contents.restart_schedules()?;
         if self.must_expire {
             let ctx = &mut self.env.context(out);
             self.publisher.expire(ctx);
             self.ingest.expire_ids(ctx);
             self.contents.expire(ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx))?;
             self.must_expire = false;
+            if let Some(previous) = self.replaced_config.take() {
+                self.complete_update(&previous, out);
+                self.contents.restart_schedules()?;
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::apply::Cursor;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::Effects;
-use crate::store::{BlockStorage, SeqSet, StorageError, Store, Unreadable};
+use crate::store::{BlockStorage, StorageError, Store, Unreadable};
 
 /// The entries that are committed but not applied. Empty unless the stream is stalled.
 #[derive(Debug, Default)]
@@ -21,6 +21,8 @@ pub(super) struct Backlog {
     cause: Option<Unreadable>,
     /// The losses that these entries declare.
     losses: Vec<Loss>,
+    /// The entries up to this index may have been applied before, with the messages that are given up.
+    replayed_until: u64,
     /// Entries are applied without the messages that cannot be read.
     passes_unreadable: bool,
     /// The first entry went on without an index.
@@ -36,21 +38,20 @@ impl Backlog {
         }
     }
 
-    /// Returns the messages without which entry `index` may go on, if they include the one at `seq`.
+    /// Returns the loss without whose messages entry `index` may go on, if it includes the one at `seq`.
     ///
     /// The declaration of a loss follows the entry that waits for the message, so it takes effect early. That is safe
     /// only if no replica had applied that entry, with the message.
-    fn dispensable(&self, index: u64, seq: u64, store: &Store<impl BlockStorage>) -> Option<SeqSet> {
+    fn dispensable(&self, index: u64, seq: u64, store: &Store<impl BlockStorage>) -> Option<Loss> {
         if self.must_reopen || store.is_given_up(seq) {
             return None;
         }
         if self.passes_unreadable {
             let mut seqs = store.unreadable();
             seqs.insert(seq);
-            return Some(seqs);
+            return Some(Loss { seqs, applied_max: 0, replayed_until: u64::MAX });
         }
-        let loss = self.losses.iter().find(|loss| loss.applied_max < index && loss.seqs.contains(seq));
-        loss.map(|loss| loss.seqs.clone())
+        self.losses.iter().find(|loss| loss.applied_max < index && loss.seqs.contains(seq)).cloned()
     }
 }
 
@@ -117,25 +118,39 @@ impl<B: BlockStorage> Stream<B> {
     pub(crate) fn resume(&mut self, out: &mut Effects) {
         while let Some((index, data)) = self.backlog.entries.pop_front() {
             let mut cursor = std::mem::take(&mut self.backlog.cursor);
-            while let Err(cause) = self.apply_or_discard(index, &data, &mut cursor, out) {
-                let Some(seqs) = self.backlog.dispensable(index, cause.seq, self.contents.store()) else {
+            loop {
+                self.contents.store_mut().set_repeats_entry(index <= self.backlog.replayed_until);
+                let Err(cause) = self.apply_or_discard(index, &data, &mut cursor, out) else { break };
+                let Some(loss) = self.backlog.dispensable(index, cause.seq, self.contents.store()) else {
                     (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
                     return self.backlog.entries.push_front((index, data));
                 };
-                self.contents.store_mut().give_up(&seqs);
+                self.backlog.replayed_until = self.backlog.replayed_until.max(loss.replayed_until);
+                self.contents.store_mut().give_up(&loss.seqs);
+                if index <= loss.replayed_until {
+                    self.contents.store_mut().report(format!(
+                        "entry {index} is replayed without the lost message {}; counter totals, expiry and the start of \
+                         consumers that depend on it may differ from before",
+                        cause.seq
+                    ));
+                }
             }
             self.backlog.bytes -= data.len();
         }
         if !self.backlog.passes_unreadable {
             self.contents.store_mut().end_giving_up();
         }
-        self.backlog = Backlog { passes_unreadable: self.backlog.passes_unreadable, ..Backlog::default() };
+        let Backlog { passes_unreadable, replayed_until, .. } = self.backlog;
+        let replayed_until = if passes_unreadable { replayed_until } else { 0 };
+        self.backlog = Backlog { passes_unreadable, replayed_until, ..Backlog::default() };
     }
 
     /// From now on, applies entries without the messages that cannot be read. Only for a copy that has left its group,
     /// since it may then differ from the other replicas.
     pub fn pass_unreadable(&mut self) {
-        self.backlog.passes_unreadable = true;
+        (self.backlog.passes_unreadable, self.backlog.replayed_until) = (true, u64::MAX);
+        self.contents.store_mut().set_repeats_entry(true);
+        self.replay.go_on();
         // After an error of the operating system the stream is stalled, and reports that.
         let _examined = self.examine_indexes();
         let unreadable = self.contents.store().corrupt().clone();

@@ -31,6 +31,15 @@ pub struct OpenReport {
     pub warnings: Vec<String>,
 }
 
+/// One part of what all replicas must agree on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StatePart {
+    /// What it describes.
+    pub name: &'static str,
+    /// Its encoding.
+    pub bytes: Vec<u8>,
+}
+
 /// Why a stream cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpenError {
@@ -94,7 +103,9 @@ impl<B: BlockStorage> Stream<B> {
             leader: LeaderSchedule::default(),
             late_ttls: Default::default(),
             backlog: Default::default(),
+            replay: Default::default(),
             must_expire: false,
+            replaced_config: None,
             has_diverged: false,
             unreported_losses: Default::default(),
         };
@@ -193,6 +204,35 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.consumers().save_passed_over(pieces.open());
         self.dead_letters.save(format, pieces.open());
         pieces
+    }
+
+    /// Returns all that is equal on replicas that have applied the same entries, apart from the messages: the store's
+    /// totals, and the sections of `save` without the redelivery timers. Simulations compare it.
+    pub fn replicated_state(&mut self) -> Vec<StatePart> {
+        let (format, mut consumers) = (self.env.format(), Pieces::default());
+        self.contents.consumers_mut().save(Format::V1, &mut consumers);
+        self.contents.consumers().save_passed_over(consumers.open());
+        let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
+            let mut bytes = Vec::new();
+            save(&mut bytes);
+            StatePart { name, bytes }
+        };
+        let (store, expiry) = (self.contents.store(), self.contents.expiry());
+        let totals = format!("{:?} {:?} {} {}", store.totals(), store.lost(), store.subjects_len(), self.env.time_ns());
+        vec![
+            StatePart { name: "totals", bytes: totals.into_bytes() },
+            part("running hashes", &|out| self.log.save(out)),
+            part("configurations", &|out| out.extend(serde_json::to_vec(self.env.config()).unwrap_or_default())),
+            part("positions of expiry", &|out| expiry.save_age_scan(out)),
+            part("TTL deadlines", &|out| expiry.save_deadlines(out)),
+            part("last message IDs", &|out| self.ingest.save_last_id(out)),
+            part("duplicate windows", &|out| self.ingest.save_window(out)),
+            part("sources", &|out| self.sourcing.save(out)),
+            part("batches", &|out| self.publisher.save(&self.ingest, format, out)),
+            part("schedules", &|out| (format >= Format::V2).then(|| self.contents.save_format2(out)).unwrap_or(())),
+            part("dead letters", &|out| self.dead_letters.save(format, out)),
+            StatePart { name: "consumers", bytes: consumers.join(0) },
+        ]
     }
 
     fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {

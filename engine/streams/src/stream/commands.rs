@@ -170,16 +170,19 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
+    /// Expiry and `complete_update` follow before the next record.
     fn update(&mut self, config: StreamConfig, out: &mut Effects) {
-        let previous = self.env.replace_config(config);
+        self.replaced_config = Some(Box::new(self.env.replace_config(config)));
         self.configure_parts();
         // An import ends with the update that activates the stream.
         self.contents.set_loading(Loading::Idle, self.env.time_ns());
         self.contents.reconfigure(&mut self.env.context(out));
-        self.expire(out);
+        self.must_expire = true;
+    }
+
+    pub(super) fn complete_update(&mut self, previous: &StreamConfig, out: &mut Effects) {
         if !previous.allow_msg_schedules && self.env.config().allow_msg_schedules {
-            let (schedules, store) = self.contents.schedules_mut();
-            schedules.skip_missed(store, self.env.time_ns());
+            self.contents.schedules_mut().0.skip_missed(self.env.time_ns());
         }
         if !previous.allow_msg_ttl {
             self.late_ttls.start(self.env.config(), &self.contents, super::late_ttls::AFTER_UPDATE_NS);

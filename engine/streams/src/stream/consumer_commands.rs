@@ -51,7 +51,8 @@ impl CreateConsumer {
             .map(|consumer| (consumer.number, consumer.first_needed()));
         let number = match existing {
             Some((number, first)) => {
-                contents.consumers_mut().update(number, |consumer| consumer.update(*config, ctx));
+                let last_seq = contents.store().totals().last_seq;
+                contents.consumers_mut().update(number, last_seq, |consumer| consumer.update(*config, ctx));
                 contents.release_from(first, ctx);
                 number
             }
@@ -133,7 +134,8 @@ impl Reset {
             }
         }
         let before = if self.seq > 0 { self.seq - 1 } else { floor };
-        contents.consumers_mut().update(number, |consumer| consumer.reset(before));
+        let last_seq = contents.store().totals().last_seq;
+        contents.consumers_mut().update(number, last_seq, |consumer| consumer.reset(before));
         contents.release_from(first, ctx);
         let mut view = view(number, contents, ctx)?;
         view.reset_seq = before + 1;
@@ -151,7 +153,8 @@ impl SetState {
         let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
         let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let (number, first) = (consumer.number, consumer.first_needed());
-        consumers.update(number, |consumer| consumer.set_state(&self.state, store, now_ns, format));
+        consumers
+            .update(number, store.totals().last_seq, |consumer| consumer.set_state(&self.state, store, now_ns, format));
         consumers.check_refiltered(number, store);
         contents.release_from(first, ctx);
         Ok(CommandReply::Done(()))

@@ -9,6 +9,7 @@ use super::Stream;
 use crate::api::Effects;
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, RecordKind};
+use crate::formats::Format;
 use crate::retention::Loading;
 use crate::store::{BlockStorage, SeqSet};
 
@@ -21,11 +22,13 @@ enum Command {
 }
 
 /// Messages that no replica could supply.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Loss {
     pub(super) seqs: SeqSet,
     /// The last entry that any replica had applied when it was asked. Stored in place of the request ID.
     pub(super) applied_max: u64,
+    /// The entries up to this index may have been applied before a restart. Stored in a record of its own.
+    pub(super) replayed_until: u64,
 }
 
 impl Loss {
@@ -35,13 +38,15 @@ impl Loss {
         let (applied_max, mut seqs) = (rest.u64()?, SeqSet::default());
         let Command::EndBatch { remove } = serde_json::from_slice(rest.0).ok()?;
         remove.into_iter().for_each(|[first, last]| seqs.insert_range(first..=last));
-        Some(Self { seqs, applied_max })
+        Some(Self { seqs, applied_max, replayed_until: 0 })
     }
 
     /// Iterates over the losses in an entry.
     pub(super) fn find(data: &[u8]) -> impl Iterator<Item = Self> + '_ {
         let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
-        records.filter(|(kind, _)| *kind == RecordKind::Command).filter_map(|(_, body)| Self::read(Reader(body)))
+        let commands = records.filter(|(kind, _)| *kind == RecordKind::Command);
+        let losses = commands.filter_map(|(_, body)| Self::read(Reader(body)));
+        losses.map(|loss| Self { replayed_until: super::replay::replayed_until(data), ..loss })
     }
 }
 
@@ -51,6 +56,9 @@ impl<B: BlockStorage> Stream<B> {
     pub(crate) fn propose_loss(&self, seqs: &SeqSet, applied_max: u64, out: &mut Effects) {
         if self.contents.loading() != Loading::Idle && self.stall().is_none() {
             return;
+        }
+        if self.format() >= Format::V2 && self.replay.includes(self.applied() + 1) {
+            self.replay.propose_extent(out);
         }
         let command = Command::EndBatch { remove: seqs.ranges().map(|range| range.into_inner().into()).collect() };
         push_record(&mut out.propose, RecordKind::Command, |body| {

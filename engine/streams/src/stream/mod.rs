@@ -9,6 +9,7 @@
 //! - Put the records of [`Stream::prepare_publishes`] before the publishes, and propose [`Stream::due_schedules`].
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
+//! - Pass each entry to [`Stream::record_outcome`] before proposing it, and call [`Stream::begin_replay`] after opening.
 //! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled stream start to lead.
 //! - Replace the stream as [`crate::repair::Action::Reopen`] describes.
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
@@ -35,6 +36,7 @@ mod log_progress;
 mod loss;
 mod publishing;
 mod queries;
+mod replay;
 #[cfg(test)]
 mod tests;
 mod tracing;
@@ -47,7 +49,7 @@ pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
 pub use block_plans::PlanLimits;
-pub use checkpoint::{OpenError, OpenReport};
+pub use checkpoint::{OpenError, OpenReport, StatePart};
 pub use digest::Digest;
 pub use dispatch::InboundKind;
 pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
@@ -78,8 +80,11 @@ pub struct Stream<B: BlockStorage> {
     leader: LeaderSchedule,
     late_ttls: late_ttls::LateTtls,
     backlog: backlog::Backlog,
+    replay: replay::Replay,
     /// Expiry stopped at an unreadable message, and must end before the next record is applied.
     must_expire: bool,
+    /// The configuration before an update whose last steps follow that expiry.
+    replaced_config: Option<Box<StreamConfig>>,
     has_diverged: bool,
     unreported_losses: SeqSet,
 }
@@ -116,7 +121,7 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Returns whether a message was erased since the last call. Its payload stays in the WAL until the caller flushes
-    /// it.
+    /// it, and in its block while [`Store::is_erasing`] holds.
     pub fn take_erased(&mut self) -> bool {
         self.contents.take_erased()
     }

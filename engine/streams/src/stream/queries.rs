@@ -11,7 +11,7 @@ use crate::backup::{push_entries, Sequences};
 use crate::consumer::Consumer;
 use crate::entry::InboundMessage;
 use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest};
-use crate::store::{BlockStorage, Unreadable};
+use crate::store::{BlockStorage, Message, Unreadable};
 
 impl<B: BlockStorage> Stream<B> {
     /// Runs a query of the control plane.
@@ -109,6 +109,11 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns the `state` of stream info without options.
     pub fn state(&mut self) -> StreamState {
         self.info_without_letters(&InfoRequest::default()).state
+    }
+
+    /// Reads one message. `Ok(None)` means that the stream does not have it.
+    pub fn message(&mut self, seq: u64) -> Result<Option<Message<'_>>, Unreadable> {
+        self.contents.store_mut().message(seq)
     }
 
     /// Counts the stored messages.
