@@ -19,6 +19,7 @@ mod output;
 mod permissions;
 mod plan;
 pub mod raft;
+pub mod replay;
 mod socket;
 pub mod targets;
 mod world;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, StorageError};
+use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, StorageError};
 use natsfleet_streams::wal::PayloadFile;
 
 use crate::rng::SimRng;
@@ -84,12 +84,29 @@ struct Files {
     /// All reads fail with an error of the operating system.
     has_read_errors: bool,
     index_cache: IndexCache,
+    /// A call has failed because of `calls_until_crash`.
+    has_crashed: bool,
+    block_bytes_max: Option<u32>,
+    /// `None` if the store writes its checkpoints itself.
+    background: Option<Background>,
+}
+
+/// The state of a checkpoint that another thread would write.
+#[derive(Debug, Default)]
+enum Background {
+    #[default]
+    Idle,
+    Waiting(CheckpointWrites),
+    Performed(CheckpointWrites),
 }
 
 impl Files {
     fn check(&mut self) -> Result<(), StorageError> {
         match &mut self.calls_until_crash {
-            Some(0) => return Err(StorageError::Failed("simulated crash".into())),
+            Some(0) => {
+                self.has_crashed = true;
+                return Err(StorageError::Failed("simulated crash".into()));
+            }
             Some(calls) => *calls -= 1,
             None => {}
         }
@@ -106,6 +123,71 @@ impl Files {
 pub struct FaultyBlocks(Rc<RefCell<Files>>);
 
 impl FaultyBlocks {
+    /// Returns empty storage with small blocks, whose background checkpoints wait for `perform_waiting_writes`.
+    pub fn with_background_checkpoints(block_bytes_max: u32) -> Self {
+        let background = Some(Background::Idle);
+        Self(Rc::new(Files { block_bytes_max: Some(block_bytes_max), background, ..Files::default() }.into()))
+    }
+
+    fn replace_background(&self, state: Background) -> Option<Background> {
+        self.0.borrow_mut().background.as_mut().map(|background| std::mem::replace(background, state))
+    }
+
+    /// Writes the checkpoint that was started in the background. Returns false if none was waiting.
+    pub fn perform_waiting_writes(&mut self) -> bool {
+        let mut state = self.replace_background(Background::Idle).unwrap_or_default();
+        let was_waiting = matches!(state, Background::Waiting(_));
+        if let Background::Waiting(mut writes) = state {
+            writes.perform(self);
+            state = Background::Performed(writes);
+        }
+        self.replace_background(state);
+        was_waiting
+    }
+
+    /// Returns whether the crash that `crash_after` has arranged has happened.
+    pub fn has_crashed(&self) -> bool {
+        self.0.borrow().has_crashed
+    }
+
+    /// Drops the checkpoint that a process was writing, and ends the faults.
+    pub fn end_process(&self) {
+        self.replace_background(Background::Idle);
+        self.clear_faults();
+    }
+
+    /// Ends `fail_writes` and `fail_reads`.
+    pub fn end_io_errors(&self) {
+        let files = &mut *self.0.borrow_mut();
+        (files.write_error, files.has_read_errors) = (None, false);
+    }
+
+    /// Returns the state files by the number of their checkpoint, without the corrupt ones.
+    fn intact_checkpoints(&self) -> BTreeMap<u64, FileName> {
+        let number = |name: &FileName, file: &File| {
+            let (body, checksum) = file.cached.split_last_chunk().filter(|_| matches!(name, FileName::State(_)))?;
+            (crc32c::crc32c(body).to_le_bytes() == *checksum)
+                .then_some(u64::from_le_bytes(*body.get(8..)?.first_chunk()?))
+        };
+        self.0.borrow().files.iter().filter_map(|(name, file)| Some((number(name, file)?, *name))).collect()
+    }
+
+    /// Returns whether both state files are intact.
+    pub fn has_intact_checkpoints(&self) -> bool {
+        self.intact_checkpoints().len() == 2
+    }
+
+    /// Corrupts the newer state file. Returns false, and does nothing, unless both are intact.
+    pub fn damage_newer_checkpoint(&self, rng: &mut SimRng) -> bool {
+        let Some(name) = self.intact_checkpoints().into_values().nth(1) else { return false };
+        self.0.borrow_mut().files.entry(name).and_modify(|file| {
+            let at = rng.between(8, file.cached.len() - 1);
+            file.cached[at] ^= 1;
+            file.disk = Some(file.cached.clone());
+        });
+        true
+    }
+
     /// Leaves the index cache either no room or unlimited room.
     pub fn set_evicting(&self, is_evicting: bool) {
         self.index_cache().set_limit(if is_evicting { 0 } else { usize::MAX });
@@ -135,6 +217,7 @@ impl FaultyBlocks {
     pub fn clear_faults(&self) {
         let files = &mut *self.0.borrow_mut();
         (files.calls_until_crash, files.write_error, files.has_read_errors) = (None, None, false);
+        files.has_crashed = false;
     }
 
     /// Simulates a power failure.
@@ -199,6 +282,27 @@ impl FaultyBlocks {
 }
 
 impl BlockStorage for FaultyBlocks {
+    fn block_bytes_max(&self) -> u32 {
+        self.0.borrow().block_bytes_max.unwrap_or(u32::MAX)
+    }
+
+    fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        let files = &mut *self.0.borrow_mut();
+        let Some(background) = &mut files.background else { return Some(writes) };
+        *background = Background::Waiting(writes);
+        None
+    }
+
+    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
+        if wait {
+            self.perform_waiting_writes();
+        }
+        match self.replace_background(Background::Idle)? {
+            Background::Performed(writes) => Some(writes),
+            other => self.replace_background(other).and(None),
+        }
+    }
+
     fn index_cache(&self) -> IndexCache {
         self.0.borrow().index_cache.clone()
     }

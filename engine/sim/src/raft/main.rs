@@ -8,12 +8,14 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use natsfleet_sim::raft::{
     simulate, simulate_consumers, simulate_operator, ConsumerOutcome, ConsumerSimConfig, Failure, Outcome, SimConfig,
 };
+use natsfleet_sim::replay::{simulate_replay, ReplayOutcome};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1] [--ordered 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1] [--ordered 0|1] [--replay 0|1]";
 /// The default number of steps before healing.
 const RAFT_STEPS: usize = 5000;
 const CONSUMER_STEPS: usize = 3000;
+const REPLAY_STEPS: usize = 300;
 /// The remaining seeds are skipped after this many failures.
 const FAILURES_MAX: usize = 10;
 
@@ -28,6 +30,7 @@ struct Options {
     background_writes: bool,
     operator: bool,
     consumers: bool,
+    replay: bool,
     /// Only for `consumers`.
     has_damage: bool,
     is_ordered: bool,
@@ -45,6 +48,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
         background_writes: true,
         operator: false,
         consumers: false,
+        replay: false,
         has_damage: true,
         is_ordered: false,
         traced: None,
@@ -59,6 +63,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
             "--whole" if value < 2 => options.real_streams = value == 1,
             "--operator" if value < 2 => options.operator = value == 1,
             "--consumers" if value < 2 => options.consumers = value == 1,
+            "--replay" if value < 2 => options.replay = value == 1,
             "--damage" if value < 2 => options.has_damage = value == 1,
             "--ordered" if value < 2 => options.is_ordered = value == 1,
             "--reads" if value < 2 => options.replica_reads = value == 1,
@@ -92,6 +97,10 @@ fn main() -> ExitCode {
             run,
             ConsumerOutcome::add,
         )
+    } else if options.replay {
+        let steps = options.steps.unwrap_or(REPLAY_STEPS);
+        let run = |seed, _| simulate_replay(seed, steps, traced.is_some());
+        run_seeds(&options, &format!("--steps {steps} --replay 1"), run, ReplayOutcome::add)
     } else if options.operator {
         run_seeds(&options, "--operator 1", |seed, _| simulate_operator(seed), Outcome::add)
     } else {

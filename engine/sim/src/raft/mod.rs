@@ -16,6 +16,7 @@ mod reads;
 mod stream;
 mod world;
 
+pub(crate) use blocks::FaultyBlocks;
 pub use consumers::{simulate_consumers, ConsumerOutcome, ConsumerSimConfig};
 pub use operator::simulate_operator;
 pub use packet_target::raft_packets;

@@ -1,0 +1,21 @@
+//! Deterministic simulation of checkpoints and replay, with every feature of a stream (ADR-0061).
+//!
+//! Two replicas with tiny blocks and caches take turns as the leader, and crash between any two disk operations. They
+//! are compared with a third one that never crashes, and with every response that a client has received. The log is a
+//! list in memory, because [`crate::raft`] simulates Raft and the WAL.
+//!
+//! `stream_configs`, `consumer_configs` and `publishes` draw values, and `clients` turns them into requests. `replica`
+//! runs one process, `world` orders the steps and faults, and `acknowledged` holds what the clients were told.
+
+mod acknowledged;
+mod clients;
+mod clock;
+mod consumer_configs;
+mod outcome;
+mod publishes;
+mod replica;
+mod stream_configs;
+mod world;
+
+pub use outcome::ReplayOutcome;
+pub use world::simulate_replay;
