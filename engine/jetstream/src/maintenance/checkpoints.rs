@@ -131,7 +131,7 @@ impl Checkpoints {
         let logged_bytes = replica.record_logged(bytes);
         if replica.stream_mut().take_erased() {
             self.erased.insert(group, replica.stream().applied());
-            self.is_marked = self.is_marked || File::create(&self.marker).is_ok();
+            self.mark();
             self.has_work = true;
         }
         if replica.stream().garbage_bytes() > 0 {
@@ -292,7 +292,24 @@ impl Checkpoints {
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
         self.has_work = self.is_flushing || !self.queued.is_empty();
         if self.is_marked && !self.is_flushing && self.erased.is_empty() && all_open {
-            self.is_marked = fs::remove_file(&self.marker).is_err();
+            // A marker that stays only makes the next start replace the WAL once more.
+            self.is_marked = false;
+            if let Err(error) = fs::remove_file(&self.marker) {
+                self.events.warn(format!("{} cannot be removed: {error}", self.marker.display()));
+            }
+        }
+    }
+
+    fn mark(&mut self) {
+        if self.is_marked {
+            return;
+        }
+        match File::create(&self.marker) {
+            Ok(_) => self.is_marked = true,
+            Err(error) => self.events.warn(format!(
+                "{} cannot be created: {error}; a restart now could leave a securely deleted message in the WAL",
+                self.marker.display()
+            )),
         }
     }
 }
