@@ -103,7 +103,7 @@ class InfoBuilder:
         )
 
     async def origins(self, stream: Stream) -> Origins:
-        """Describe a stream's mirror or sources. The result is empty unless this node leads the stream."""
+        """Describe a stream's mirror or sources. Only the leader knows their lag, activity and connection errors."""
         return await self._source_links.build_info(stream)
 
     async def cluster_info(

@@ -11,6 +11,7 @@ from msgspec.structs import astuple, replace
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import ApiError, ErrorInfo, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
+from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.divergence import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
 from services.jetstream_node.sourcing.pacing import Pacer
@@ -112,23 +113,15 @@ class Link:
 
     def build_info(self, state: SourceView | None) -> SourceInfo:
         """Build this link's entry in stream info. `state` is None until the stream worker knows the source."""
-        source, error = self.origin.source, self._error
+        error = self._error
         if error is None and state is not None and state.error is not None:
             error = ErrorInfo(*astuple(state.error))
-        if error is None and (difference := self._difference or describe_difference(state.identity if state else "")):
-            error = difference.info
+        if error is None and self._difference:
+            error = self._difference.info
+        info = describe_source(self.origin.source, state, is_mirror=self.origin.is_mirror, error=error)
         # nats-server reports a mirror's filter once it has asked for the consumer.
-        has_filter = not self.origin.is_mirror or error is not None or self.connected.is_set()
-        return SourceInfo(
-            name=source.name,
-            lag=state.lag if state else 0,
-            seq=state.seq if state and not self.origin.is_mirror else 0,
-            active=state.active if state else -1,
-            external=ExternalInfo(source.external.api, source.external.deliver) if source.is_external else None,
-            filter_subject=source.filter_subject if has_filter else "",
-            subject_transforms=[TransformInfo(each.src, each.dest) for each in source.subject_transforms],
-            error=error,
-        )
+        has_filter = not self.origin.is_mirror or info.error is not None or self.connected.is_set()
+        return info if has_filter else replace(info, filter_subject="")
 
     async def run(self, enabled: trio.Event) -> None:
         """Connect once `enabled` is set, and stay connected until cancelled."""
@@ -246,6 +239,24 @@ class Link:
         if state is None:
             raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")
         return state
+
+
+def describe_source(
+    source: StreamSource, state: SourceView | None, *, is_mirror: bool, error: ErrorInfo | None = None
+) -> SourceInfo:
+    """Describe a mirror or source by what a replica knows of it. `error` is that of the leader's link."""
+    if error is None and (difference := describe_difference(state.identity if state else "")):
+        error = difference.info
+    return SourceInfo(
+        name=source.name,
+        lag=state.lag if state else 0,
+        seq=state.seq if state and not is_mirror else 0,
+        active=state.active if state else -1,
+        external=ExternalInfo(source.external.api, source.external.deliver) if source.is_external else None,
+        filter_subject=source.filter_subject,
+        subject_transforms=[TransformInfo(each.src, each.dest) for each in source.subject_transforms],
+        error=error,
+    )
 
 
 def _next_backoff(previous_s: float, *, is_transient: bool) -> float:

@@ -17,10 +17,10 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.schema.info import Origins, SourceInfo
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.jetstream_node.sourcing.consumer_request import format_consumer_name
 from services.jetstream_node.sourcing.divergence import HistoryChange
-from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
+from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link, describe_source
 from services.jetstream_node.sourcing.origin_client import OriginClient
 from services.jetstream_node.sourcing.pacing import Pacer
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -125,21 +125,29 @@ class SourceLinks:
             link.warn("skipping messages that have reached the hop limit; remove the cycle of sources")
 
     async def build_info(self, stream: Stream) -> Origins:
-        """Describe a stream's mirror or sources."""
-        links = list(self._links.get(stream.group, {}).values())
-        if not links:
+        """Describe a stream's mirror or sources. A follower has no links, and reports their replicated progress."""
+        running, is_mirror = list(self._links.get(stream.group, {}).values()), stream.config.mirror is not None
+        sources = [] if is_staged(stream.config) else list_sources(stream.config)
+        if not sources:
             return Origins()
         states: dict[SourceKey, queries.SourceView] = {}
         await for_each_batch(
             await self._store.query(stream.group, queries.Sources()),
             lambda batch: states.update((build_key(decode_source(state.config)), state) for state in batch),
         )
-        infos: list[SourceInfo] = []
+        links: dict[SourceKey, Link] = {}
         await for_each_batch(
-            links,
-            lambda batch: infos.extend(link.build_info(states.get(build_key(link.origin.source))) for link in batch),
+            running, lambda batch: links.update((build_key(link.origin.source), link) for link in batch)
         )
-        return Origins(mirror=infos[0]) if links[0].origin.is_mirror else Origins(sources=infos)
+
+        def describe(source: StreamSource) -> SourceInfo:
+            key = build_key(source)
+            link, state = links.get(key), states.get(key)
+            return link.build_info(state) if link else describe_source(source, state, is_mirror=is_mirror)
+
+        infos: list[SourceInfo] = []
+        await for_each_batch(sources, lambda batch: infos.extend(map(describe, batch)))
+        return Origins(mirror=infos[0]) if is_mirror else Origins(sources=infos)
 
     async def _start_each(self, run: Callable[[Link], Awaitable[None]], links: Sequence[Link]) -> None:
         def start_batch(batch: Sequence[Link]) -> None:

@@ -45,7 +45,6 @@ impl Consumer {
     #[inline]
     fn deliver_pass<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
         if std::mem::take(&mut self.leader.lost_pending) {
-            self.leader.acked_ns = ctx.now_ns;
             self.record_deliveries(ctx.out); // the ack floor moves only past recorded deliveries
         }
         self.leader.is_searching = false;
@@ -94,7 +93,6 @@ impl Consumer {
                 if let Some(entry) = self.position.pending.get_mut(seq) {
                     entry.queued = false;
                 }
-                self.leader.delivered_ns = ctx.now_ns;
                 self.requeue(seq, ctx.out);
                 return true;
             }

@@ -51,12 +51,15 @@ impl<'a> AckRecord<'a> {
 
 impl Consumer {
     /// Applies a committed ack record. Calls `released` for each message that it acknowledges.
-    pub(crate) fn apply_ack(&mut self, record: &AckRecord<'_>, released: impl FnMut(u64)) {
+    pub(crate) fn apply_ack(&mut self, record: &AckRecord<'_>, time_ns: i64, released: impl FnMut(u64)) {
         if record.generation != self.position.generation {
             return;
         }
         match record.outcome {
-            AckOutcome::Acked => self.position.acknowledge(record.seq, record.consumer_seq, released),
+            AckOutcome::Acked => {
+                self.leader.acked_ns = time_ns;
+                self.position.acknowledge(record.seq, record.consumer_seq, released);
+            }
             AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
         }
         self.release_key(record.seq);
@@ -240,7 +243,8 @@ impl Consumer {
         let changes_state = is_pending
             || self.position.exhausted.contains(&ack.seq)
             || (!explicit && ack.seq > self.position.ack_floor.stream);
-        if explicit || changes_state {
+        // The other replicas do not learn of a repeated ack.
+        if changes_state || explicit && self.leader.acked_ns == 0 {
             self.leader.acked_ns = ctx.now_ns;
         }
         if !changes_state {

@@ -84,7 +84,7 @@ struct DeliveryRun {
 struct LeaderState {
     /// Sequences to redeliver before any new message.
     redeliveries: VecDeque<u64>,
-    /// Cached count of undelivered messages, computed on demand.
+    /// Cached count of undelivered messages, computed on demand. A follower drops it when it applies a delivery.
     num_pending: Option<u64>,
     runs: Vec<DeliveryRun>,
     /// Delivery time of the oldest run.
@@ -109,12 +109,12 @@ struct LeaderState {
     ack_due_ns: i64,
     /// Earliest time of the next delivery; 0 if it is not delayed.
     wake_ns: i64,
-    /// Time of the last delivery or timer restart. Followers track it too, as they do `acked_ns`.
+    /// Time of the last delivery or timer restart. Once that is logged, every replica has the time of its entry here.
     delivered_ns: i64,
     /// For `ReplayPolicy::Original`: when the previous message was sent, and its timestamp.
     replay_sent_ns: i64,
     replayed_ns: i64,
-    /// Time of the last ack.
+    /// Time of the last ack, or of the last removal of a pending message. It follows the log like `delivered_ns`.
     acked_ns: i64,
     /// Time of the last client activity.
     active_ns: i64,
@@ -363,9 +363,7 @@ impl Consumer {
         let is_v2 = ctx.format >= Format::V2;
         self.position.has_timers = is_v2;
         let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
-        if !ctx.is_leader {
-            self.leader.delivered_ns = ctx.time_ns;
-        }
+        self.leader.delivered_ns = ctx.time_ns;
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
@@ -385,9 +383,14 @@ impl Consumer {
             }
         }
         self.position.settle_ordered_floor();
+        if !removed.is_empty() {
+            self.leader.acked_ns = ctx.time_ns;
+        }
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
-        if ctx.is_leader && self.position.delivered != delivered {
+        if !ctx.is_leader {
+            self.leader.num_pending = None;
+        } else if self.position.delivered != delivered {
             // The leader restarted its consumers, after a clock step, while this record was being committed.
             self.leader.num_pending = None;
             self.start_missing_timers(ctx.time_ns);
@@ -395,9 +398,14 @@ impl Consumer {
         is_outside_filter
     }
 
-    /// Notes the time of an ack that another replica received.
-    pub(crate) fn on_remote_ack(&mut self, time_ns: i64) {
-        self.leader.acked_ns = time_ns;
+    /// Runs `remove`, which removes messages at `time_ns`. The loss of a pending one counts as its ack.
+    fn track_removals(&mut self, time_ns: i64, remove: impl FnOnce(&mut Self)) {
+        let had_lost = std::mem::take(&mut self.leader.lost_pending);
+        remove(self);
+        if self.leader.lost_pending {
+            self.leader.acked_ns = time_ns;
+        }
+        self.leader.lost_pending |= had_lost;
     }
 
     /// Proposes the deliveries made since the last call.

@@ -73,6 +73,9 @@ impl Consumer {
         }
         let (TIMER, Some(sent_ns), Some(delay_ns)) = (kind, rest.i64(), rest.i64()) else { return };
         self.position.has_timers = true;
+        if is_current {
+            self.leader.delivered_ns = ctx.time_ns;
+        }
         if ctx.is_leader {
             if !rest.0.is_empty() {
                 ctx.out.send(ctx.address(), rest.0, b"", b"", b"");

@@ -49,6 +49,8 @@ pub(crate) struct Consumers {
     matches: Vec<u32>,
     /// Counts subject lookups, so that a consumer with several matching filters is visited once.
     lookups: u64,
+    /// The time of the entry that is being applied.
+    entry_ns: i64,
 }
 
 impl Consumers {
@@ -67,7 +69,12 @@ impl Consumers {
             timers: BinaryHeap::new(),
             matches: Vec::new(),
             lookups: 0,
+            entry_ns: 0,
         }
+    }
+
+    pub(crate) fn begin_entry(&mut self, time_ns: i64) {
+        self.entry_ns = time_ns;
     }
 
     /// Returns the number for the next consumer. Numbers are never reused.
@@ -211,9 +218,9 @@ impl Consumers {
     /// Calls `visit` for each consumer that matches `subject` or delivered the message under an earlier filter.
     /// Wakes those that lose a pending message, which may have held them at `max_ack_pending`.
     pub(crate) fn for_each_affected(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
-        let mut ready = std::mem::take(&mut self.ready);
+        let (mut ready, entry_ns) = (std::mem::take(&mut self.ready), self.entry_ns);
         let mut visit = |consumer: &mut Consumer| {
-            visit(consumer);
+            consumer.track_removals(entry_ns, &mut visit);
             if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
                 ready.push(consumer.number);
             }
@@ -280,7 +287,7 @@ impl Consumers {
     fn skip_purged(&mut self, first_kept: impl Fn(&Consumer) -> Option<u64>) {
         for consumer in self.list.iter_mut() {
             let Some(first) = first_kept(consumer) else { continue };
-            consumer.on_purged(first);
+            consumer.track_removals(self.entry_ns, |consumer| consumer.on_purged(first));
             if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
                 self.ready.push(consumer.number);
             }

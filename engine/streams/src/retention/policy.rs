@@ -89,11 +89,8 @@ impl<B: BlockStorage> Contents<B> {
         let Some(record) = AckRecord::read(&mut rest) else { return };
         let keeps_all = ctx.config.retention == Retention::Limits;
         let Some(consumer) = self.consumers.get_mut(number) else { return };
-        if !ctx.is_leader {
-            consumer.on_remote_ack(ctx.time_ns);
-        }
         let mut released = std::mem::take(&mut self.released);
-        consumer.apply_ack(&record, |seq| {
+        consumer.apply_ack(&record, ctx.time_ns, |seq| {
             if !keeps_all {
                 released.push(seq);
             }

@@ -86,6 +86,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.format() < Format::V5 && format >= Format::V5 {
             self.contents.consumers_mut().begin_format5();
         }
+        self.contents.consumers_mut().begin_entry(time_ns);
         self.env.raise_format(format);
         self.dead_letters.follow_format(format, self.contents.consumers_mut());
         if let Some(step) = self.env.advance_clock(time_ns) {
