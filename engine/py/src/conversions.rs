@@ -519,7 +519,7 @@ impl ToPy for operations::EncryptionProgress {
 }
 impl ToPy for operations::FollowerStatus {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { node, lag, inactive_ns, alive, current } => instance!(py, operations.FollowerStatus(node, lag, inactive_ns, alive, current)),
+        Self { node, lag, inactive_ns, alive, current, catch_up } => instance!(py, operations.FollowerStatus(node, lag, inactive_ns, alive, current, catch_up)),
     } }
 }
 impl FromPy for operations::GrantReads {
@@ -653,6 +653,18 @@ impl FromPy for operations::Storage {
 }
 impl FromPy for operations::StreamSetup {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { name, account, group, process_id, domain, ack_account, system_account, dead_letter_prefix, seed, payload_bytes_max, in_memory })) }
+}
+impl ToPy for operations::CatchUpPhase {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self::Waiting => "waiting".to_py(py),
+        Self::Copy => "copy".to_py(py),
+        Self::Log => "log".to_py(py),
+    } }
+}
+impl ToPy for operations::CatchUpStatus {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { phase, copies, copied_bytes, total_bytes } => instance!(py, operations.CatchUpStatus(phase, copies, copied_bytes, total_bytes)),
+    } }
 }
 impl ToPy for operations::PeerId {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {

@@ -13,7 +13,7 @@ from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigi
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.engine.operations import FollowerStatus, RaftStatus
-from services.shared.system.jetstream_status import ApiBacklog, MetaClusterInfo, MetaSnapshot, PeerInfo
+from services.shared.system.jetstream_status import ApiBacklog, CatchUp, MetaClusterInfo, MetaSnapshot, PeerInfo
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
 _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
@@ -120,7 +120,14 @@ def _build_replica_info(name: str, progress: FollowerStatus | None, *, is_voter:
         lag=0 if progress.current else progress.lag,
         peer=peer_id(name),
         pending=not is_voter,
+        catchup=build_catch_up(progress),
     )
+
+
+def build_catch_up(follower: FollowerStatus) -> CatchUp | None:
+    """Describe a follower's way from needing a copy to being current, if it is on it."""
+    status = follower.catch_up
+    return None if status is None else CatchUp(status.phase, status.copies, status.copied_bytes, status.total_bytes)
 
 
 def format_group_name(kind: str, config: StreamConfig, group: int, *, replicas: int, consumer: str = "") -> str:

@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from services.jetstream_node.cluster.info import build_catch_up
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
@@ -145,7 +146,10 @@ class GroupReporter:
             term=status.term,
             voters=sorted(map(name_of, status.voters)),
             is_changing=status.is_changing,
-            followers=[Follower(name_of(other.node), other.current, other.lag) for other in status.followers],
+            followers=[
+                Follower(name_of(other.node), other.current, other.lag, build_catch_up(other))
+                for other in status.followers
+            ],
         )
 
     async def _consumers(self, options: GroupzOptions) -> list[ConsumerStatus]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from services.shared.system.jetstream_status import CatchUp
 from services.shared.system.reports import Group, JetStreamReport, Replica
 
 
@@ -33,6 +34,8 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
     configured_replicas: int
     replicas: list[ReplicaHealth]
     is_changing: bool
+    catching_up: dict[str, CatchUp] = {}
+    """The progress of the replicas that needed a copy, by server."""
 
     @property
     def healthy(self) -> list[str]:
@@ -110,4 +113,5 @@ def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamRep
         is_changing=leader_replica.is_changing
         or members != leader_replica.voters
         or any(view.is_moving for view in views.values()),
+        catching_up={name: each.catch_up for name, each in followers.items() if each.catch_up},
     )

@@ -52,6 +52,28 @@ class EncryptionProgress(Struct, frozen=True):
     authentication_failures: int
 
 
+CatchUpPhase: TypeAlias = Literal["waiting", "copy", "log"]
+"""What a follower that needed a snapshot is receiving.
+
+- `waiting`: Its snapshot has not begun.
+- `copy`: The snapshot.
+- `log`: The entries after the snapshot.
+"""
+
+
+class CatchUpStatus(Struct, frozen=True):
+    """The progress of a follower that needed a snapshot."""
+
+    phase: CatchUpPhase
+    """What it is receiving."""
+    copies: int
+    """The number of snapshots that this leader has begun for it."""
+    copied_bytes: int
+    """How much of the latest snapshot it has stored."""
+    total_bytes: int
+    """The size of that snapshot."""
+
+
 class FollowerStatus(Struct, frozen=True):
     """The leader's view of a follower."""
 
@@ -61,6 +83,7 @@ class FollowerStatus(Struct, frozen=True):
     inactive_ns: int
     alive: bool
     current: bool
+    catch_up: CatchUpStatus | None = None
 
 
 Result_co = TypeVar("Result_co", covariant=True)

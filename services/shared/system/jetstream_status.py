@@ -73,6 +73,15 @@ class UsageStats(Struct, frozen=True, kw_only=True):
     api: ApiStats = ApiStats()
 
 
+class CatchUp(Struct, frozen=True):
+    """The progress of a replica that needed a copy of its stream. `phase` is `waiting`, `copy` or `log`."""
+
+    phase: str
+    copies: int
+    copied_bytes: int
+    total_bytes: int
+
+
 class PeerInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A member of a Raft group. `active` is the time since the leader last heard from it, in nanoseconds."""
 
@@ -83,6 +92,7 @@ class PeerInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     lag: int = 0
     peer: str
     pending: bool = False
+    catchup: CatchUp | None = None
 
 
 class MetaSnapshot(Struct, frozen=True, kw_only=True):

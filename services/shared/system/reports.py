@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import msgspec
 
+from services.shared.system.jetstream_status import CatchUp
+
 
 class Process(msgspec.Struct, frozen=True):
     """Resource usage of one role. `started_s` is Unix time."""
@@ -102,6 +104,7 @@ class Follower(msgspec.Struct, frozen=True):
     name: str
     is_current: bool
     lag: int = 0
+    catch_up: CatchUp | None = None
 
 
 class Replica(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use natsfleet_streams::raft::CatchUpStatus;
+
 use super::LatencyReport;
 
 /// Messages in backup format.
@@ -43,6 +45,8 @@ pub struct FollowerStatus {
     pub inactive_ns: u64,
     pub alive: bool,
     pub current: bool,
+    // The remaining fields are optional in Python.
+    pub catch_up: Option<CatchUpStatus>,
 }
 
 /// The state of all replicas, by group, and of the disk.

@@ -283,7 +283,7 @@ impl Checkpoints {
         self.queued.extend(self.erased.keys());
 
         let was_flushing = std::mem::replace(&mut self.is_flushing, raft.is_flushing());
-        let is_oversized = !was_flushing && raft.files().bytes() > 2 * self.wal_size.bytes();
+        let is_oversized = !was_flushing && raft.files().bytes() > 2 * self.wal_size.bytes() && !raft.is_retaining();
         if !self.is_flushing && (std::mem::take(&mut self.must_flush) || is_oversized) {
             raft.files().set_recycling(false);
             raft.flush_wal(now_ns);

@@ -7,6 +7,7 @@ use crate::exchange::events::EventQueue;
 use crate::interface::StreamEvent;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::replicas::table::Replicas;
+use crate::replication::catch_up::limit_retention;
 use crate::storage::reserve::{DiskSize, DISK_FULL};
 use crate::storage::wal::{Raft, WalSize};
 
@@ -115,6 +116,7 @@ impl DiskSpace {
             raft.set_full(is_full);
             checkpoints.on_disk_full_changed(is_full);
         }
+        limit_retention(raft, replicas, self.credit);
         self.report_failure(raft);
     }
 

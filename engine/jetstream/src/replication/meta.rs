@@ -170,6 +170,7 @@ impl MetaGroup {
         let at = (number as usize * CHUNK_BYTES).min(state.len());
         let end = (at + CHUNK_BYTES).min(state.len());
         let data = state.get(at..end).unwrap_or(&[]).to_vec();
+        raft.set_snapshot_bytes(META, to, state.len() as u64);
         let chunk = SnapshotChunk { number, index: *index, last: end == state.len(), data };
         let last = chunk.last;
         raft.send_snapshot_chunk(META, to, chunk, self.clock.elapsed_ns());

@@ -133,6 +133,7 @@ impl SnapshotTransfers {
             let index = replica.stream().applied();
             match replica.stream_mut().export() {
                 Ok(export) => {
+                    raft.set_snapshot_bytes(group, to, export.remaining_bytes());
                     self.outgoing.insert((group, to), OutgoingSnapshot { index, number: 0, export, lookahead: None });
                     self.send_chunk(raft, replicas, group, to);
                 }

@@ -36,6 +36,7 @@ pub(crate) fn group(raft: &Raft, replicas: &Replicas, meta: &MetaGroup, group: u
         inactive_ns: follower.inactive_ns,
         alive: follower.alive,
         current: follower.current,
+        catch_up: follower.catch_up,
     });
     Some(RaftStatus {
         leader: leader(raft, raft.role(group)),

@@ -12,7 +12,7 @@ use crate::interface::{Incident, IncidentKind};
 use crate::interface::{OperationReply, Reply, StreamEvent};
 use crate::replicas::block_planner::BlockPlanner;
 use crate::replicas::tasks::{Apply, Entry};
-use crate::replication::status;
+use crate::replication::{catch_up, status};
 use crate::storage::wal::{describe_corruption, META};
 use crate::worker::StreamWorker;
 
@@ -176,6 +176,9 @@ impl StreamWorker {
             Notice::Diverged { group } => {
                 self.lifecycle.mark_diverged(group);
                 self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
+            }
+            Notice::CatchUpGivenUp { group, node, cause } => {
+                self.events.warn(catch_up::describe_give_up(&self.replicas, group, node, cause))
             }
             Notice::Restarted { .. } => self.scrubber.restart_all(&self.replicas),
             Notice::Quarantined { .. } => {

@@ -8,6 +8,7 @@ mod consumers;
 mod direct_gets;
 mod payload_files;
 mod repairs;
+mod retention;
 mod workers;
 
 use std::fs;

@@ -118,6 +118,8 @@ pub struct Node {
     pub corrupted: bool,
     pub notices: Vec<Notice>,
     pub fenced: usize,
+    /// Followers for which the log was retained in vain.
+    pub given_up: usize,
     pub reads: Vec<PendingRead>,
     /// Groups whose removal may not be on disk yet.
     pub pending_removals: Vec<GroupId>,
@@ -151,6 +153,7 @@ impl Node {
             crash_pending: false,
             notices: Vec::new(),
             fenced: 0,
+            given_up: 0,
             reads: Vec::new(),
             pending_removals: Vec::new(),
         }
@@ -350,6 +353,7 @@ impl Node {
             self.checkpoint(group, now_ns);
         }
         self.fenced += ready.notices.iter().filter(|notice| matches!(notice, Notice::Fenced { .. })).count();
+        self.given_up += ready.notices.iter().filter(|notice| matches!(notice, Notice::CatchUpGivenUp { .. })).count();
         self.notices.extend(ready.notices);
         Ok(())
     }

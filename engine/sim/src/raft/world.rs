@@ -64,6 +64,8 @@ pub struct Outcome {
     pub fenced: usize,
     /// Snapshots installed.
     pub snapshots: usize,
+    /// Followers that were given up during their catch-up.
+    pub given_up: usize,
     /// Payload files that became durable.
     pub payload_files: usize,
     /// Completed membership changes.
@@ -90,6 +92,7 @@ impl Outcome {
         self.crashes += other.crashes;
         self.corruptions += other.corruptions;
         self.fenced += other.fenced;
+        self.given_up += other.given_up;
         self.snapshots += other.snapshots;
         self.payload_files += other.payload_files;
         self.membership_changes += other.membership_changes;
@@ -183,6 +186,7 @@ pub fn simulate(seed: u64, config: SimConfig) -> Result<Outcome, Failure> {
     world.outcome.snapshots = checker.snapshots;
     world.outcome.payload_files = checker.payload_files;
     world.outcome.fenced = world.nodes.iter().map(|node| node.fenced).sum();
+    world.outcome.given_up = world.nodes.iter().map(|node| node.given_up).sum();
     Ok(world.outcome)
 }
 
@@ -287,16 +291,20 @@ impl World {
         let mut settings = RaftConfig::new(node, self.rng.bits());
         settings.segment_bytes = SEGMENT_BYTES;
         settings.segments_kept = 3;
+        // The seed selects the limits of retention, which are otherwise too large for a run to reach.
+        settings.catch_up_stall_ns = [1500 * MS, settings.catch_up_stall_ns][settings.seed as usize % 2];
+        settings.retained_entries_max = [40, settings.retained_entries_max][settings.seed as usize / 2 % 2];
         settings.knows_probes = !self.replica_reads || self.rng.percent(75);
         settings
     }
 
     fn start(&mut self, at: usize) -> Result<(), String> {
         let settings = self.settings(self.nodes[at].id);
-        let now_ns = self.now_ns;
+        let (now_ns, retention_limit) = (self.now_ns, [0, u64::MAX][settings.seed as usize / 4 % 2]);
         self.nodes[at]
             .start(settings, self.background_writes, now_ns)
             .map_err(|fault| format!("node {} failed to start: {fault}", at + 1))?;
+        self.nodes[at].raft.iter_mut().for_each(|raft| raft.set_retention_limit(retention_limit));
         if let Some(raft) = self.nodes[at].raft.as_mut().filter(|_| self.replica_reads) {
             raft.set_catch_up_limit([0, 1, 2000][self.rng.below(3)]);
         }

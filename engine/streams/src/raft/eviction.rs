@@ -38,10 +38,17 @@ impl<F: WalFiles> MultiRaft<F> {
         self.wal.oldest().is_some_and(|oldest| oldest <= self.eviction.flushed_to)
     }
 
+    pub(super) fn segments_kept(&self) -> usize {
+        if self.wal.space_error().is_some() {
+            1
+        } else {
+            self.settings.segments_kept.max(2)
+        }
+    }
+
     /// Returns the newest segment to evict.
     fn eviction_target(&self) -> Option<u64> {
-        let kept = if self.wal.space_error().is_some() { 1 } else { self.settings.segments_kept.max(2) };
-        self.wal.before_newest(kept).max(self.is_flushing().then_some(self.eviction.flushed_to))
+        self.wal.before_newest(self.segments_kept()).max(self.is_flushing().then_some(self.eviction.flushed_to))
     }
 
     pub(super) fn eviction_due_ns(&self) -> Option<u64> {
@@ -49,6 +56,7 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     pub(super) fn evict(&mut self, now_ns: u64, out: &mut Ready) {
+        self.move_retained(now_ns);
         let can_write = self.wal.fault().is_none();
         if can_write && (self.pending_writes.unreferenced.is_some() || self.remove_unreferenced(now_ns)) {
             return;
@@ -61,13 +69,14 @@ impl<F: WalFiles> MultiRaft<F> {
         let requested_to = std::mem::replace(&mut self.eviction.requested_to, to).min(to);
         let mut budget = if can_write { self.settings.segment_bytes / MOVE_BUDGET_DIVISOR } else { 0 };
         for replica in self.replicas.values_mut() {
-            let Some(last) = replica.log.indexes_up_to_segment(to).last() else { continue };
+            let evictable = replica.retained_after().map_or(u64::MAX, |(after, _)| after);
+            let Some(last) = replica.log.indexes_in(to, evictable).last() else { continue };
             replica.compact(last);
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             if replica.checkpoint < last {
                 out.needs_checkpoint.push(replica.group);
             }
-            let remaining: Vec<u64> = replica.log.indexes_up_to_segment(requested_to).collect();
+            let remaining: Vec<u64> = replica.log.indexes_in(requested_to, evictable).collect();
             let slots = remaining.iter().filter_map(|index| replica.log.slot(*index));
             let bytes: u64 = slots.map(|slot| u64::from(slot.bytes)).sum();
             if bytes < budget {
@@ -75,6 +84,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 self.pending_writes.relocate_entries(replica, &remaining, &mut self.wal);
             }
         }
+        self.review_retention(to, now_ns);
     }
 
     /// Removes the oldest unreferenced segments, once every group's compacted index is persisted. Returns false if

@@ -139,6 +139,10 @@ impl Replica {
                 progress.snapshot_index().is_none_or(|index| [self.log.compacted(), index, self.commit].is_sorted()),
                 "compacted <= the index of an outgoing snapshot <= commit",
             )?;
+            require(
+                progress.retained_after().is_none_or(|after| self.log.compacted() <= after && !self.quiesced),
+                "a log that is retained for a follower has every entry that it lacks, and its timer runs",
+            )?;
         }
         require(
             reads.iter().all(|read| read.round <= *round && read.index <= self.commit),

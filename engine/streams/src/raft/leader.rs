@@ -168,16 +168,21 @@ impl Replica {
         ctx: &mut Context<'_>,
     ) {
         let (group, last, compacted) = (self.group, self.log.last_index(), self.log.compacted());
+        let commit = self.commit;
         // A round that has not begun would confirm later reads in advance.
         let leader_state = self.leader_state_mut().filter(|leader_state| round <= leader_state.round);
         let Some(progress) = leader_state.and_then(|leader_state| leader_state.progress_mut(from)) else { return };
         progress.last_contact_ns = ctx.now_ns;
         progress.round = progress.round.max(round);
         if let Some(matched) = matched.filter(|matched| *matched <= last) {
+            let has_advanced = matched > progress.matched;
             progress.record_ack(matched);
             if matches!(progress.state, ProgressState::Snapshot(_)) && progress.matched >= compacted {
-                progress.become_probe(progress.next);
+                progress.finish_snapshot(matched);
                 ctx.abort_snapshots(group, vec![from]);
+                progress.record_advance(commit, ctx.now_ns);
+            } else if has_advanced {
+                progress.record_advance(commit, ctx.now_ns);
             }
         }
     }
@@ -219,6 +224,7 @@ impl Replica {
                 return self.become_follower(self.term, None, ctx);
             }
         }
+        self.give_up_stalled(ctx);
         let (group, mut aborted) = (self.group, Vec::new());
         let Some(leader_state) = self.leader_state_mut() else { return };
         if now_ns >= leader_state.check_quorum_ns {
@@ -231,7 +237,8 @@ impl Replica {
             let is_down = !ctx.nodes.is_alive(progress.peer.node, now_ns);
             match &mut progress.state {
                 ProgressState::Probe { sent } => *sent = false,
-                ProgressState::Snapshot(_) if is_down => {
+                // A snapshot that has begun outlasts a silence. The follower may be waiting for its disk.
+                ProgressState::Snapshot(snapshot) if is_down && snapshot.index == 0 => {
                     aborted.push(progress.peer);
                     progress.become_probe(progress.next);
                 }
@@ -262,6 +269,8 @@ impl Replica {
             && self.stable == last
             && leader_state.reads.is_empty()
             && leader_state.transferee.is_none()
+            // Only the timer ends the retention for a follower that has died.
+            && self.retained_after().is_none()
             && members.is_final()
             && members.has_quorum(alive)
             && leader_state

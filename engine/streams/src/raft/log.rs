@@ -1,10 +1,11 @@
 //! A group's Raft log in memory. Terms and WAL positions are always kept; payloads are cached while needed.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry as MapEntry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::invariants::{require, Checked};
-use crate::wal::LogPosition;
+use crate::wal::{encoded_size, LogPosition};
 
 /// The type of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +58,8 @@ pub struct EntryId {
 
 /// The log remembers where this many of its compacted terms ended.
 const TERM_ENDS_MAX: usize = 8;
+/// A log that was long for a while keeps memory for this many entries.
+const SPARE_SLOTS: usize = 16 << 10;
 
 /// Contiguous entries after the compacted index, up to which the stream has a checkpoint. Terms never decrease
 /// from one index to the next.
@@ -71,6 +74,10 @@ pub struct RaftLog {
     first_cached: u64,
     /// The total size of the cached payloads.
     cached_bytes: usize,
+    /// The number of entries in each WAL segment that has any.
+    segments: BTreeMap<u64, u64>,
+    /// The size of their records.
+    record_bytes: u64,
     /// The WAL segment of each dropped entry.
     released: Vec<u64>,
 }
@@ -158,6 +165,7 @@ impl RaftLog {
 
     /// Appends an entry recovered from the WAL.
     pub fn push_recovered(&mut self, slot: Slot) {
+        self.add_record(slot.position, slot.bytes);
         self.slots.push_back(slot);
         self.first_cached = self.last_index() + 1;
     }
@@ -174,9 +182,24 @@ impl RaftLog {
 
     fn drop_slot(&mut self, slot: Slot) {
         self.cached_bytes -= slot.data.map_or(0, |data| data.len());
-        if slot.position.segment > 0 {
-            self.released.push(slot.position.segment);
+        self.release_record(slot.position, slot.bytes);
+    }
+
+    fn add_record(&mut self, position: LogPosition, bytes: u32) {
+        if position.segment > 0 {
+            *self.segments.entry(position.segment).or_default() += 1;
+            self.record_bytes += encoded_size(bytes as usize) as u64;
         }
+    }
+
+    fn release_record(&mut self, position: LogPosition, bytes: u32) {
+        let MapEntry::Occupied(mut count) = self.segments.entry(position.segment) else { return };
+        *count.get_mut() -= 1;
+        if *count.get() == 0 {
+            count.remove();
+        }
+        self.record_bytes -= encoded_size(bytes as usize) as u64;
+        self.released.push(position.segment);
     }
 
     /// Drops entries up to `index`, which the stream has checkpointed.
@@ -192,6 +215,9 @@ impl RaftLog {
             self.drop_slot(slot);
         }
         self.first_cached = self.first_cached.max(self.compacted + 1);
+        if self.slots.capacity() > 4 * self.slots.len().max(SPARE_SLOTS) {
+            self.slots.shrink_to(SPARE_SLOTS);
+        }
     }
 
     /// Drops all entries and continues after `index`.
@@ -204,10 +230,9 @@ impl RaftLog {
     /// Records where an entry was written or moved to in the WAL. Returns false if the entry is gone.
     pub fn set_position(&mut self, index: u64, term: u64, position: LogPosition) -> bool {
         let Some(slot) = self.slot_mut(index).filter(|slot| slot.term == term) else { return false };
-        let before = std::mem::replace(&mut slot.position, position);
-        if before.segment > 0 {
-            self.released.push(before.segment);
-        }
+        let (before, bytes) = (std::mem::replace(&mut slot.position, position), slot.bytes);
+        self.release_record(before, bytes);
+        self.add_record(position, bytes);
         true
     }
 
@@ -226,12 +251,26 @@ impl RaftLog {
 
     /// Drains the segment references of dropped or moved entries.
     pub fn drain_released(&mut self) -> std::vec::Drain<'_, u64> {
+        self.released.shrink_to(SPARE_SLOTS);
         self.released.drain(..)
     }
 
-    /// Returns the indexes of entries stored in `segment` or an older one.
-    pub fn indexes_up_to_segment(&self, segment: u64) -> impl Iterator<Item = u64> + '_ {
-        self.slots().filter(move |(_, slot)| (1..=segment).contains(&slot.position.segment)).map(|(index, _)| index)
+    /// Returns the indexes up to `last` of the entries that are stored in `segment` or an older one.
+    pub fn indexes_in(&self, segment: u64, last: u64) -> impl Iterator<Item = u64> + '_ {
+        let count: u64 = self.segments.range(..=segment).map(|(_, count)| count).sum();
+        let slots = self.slots().take_while(move |(index, _)| *index <= last);
+        let stored = slots.filter(move |(_, slot)| (1..=segment).contains(&slot.position.segment));
+        stored.map(|(index, _)| index).take(count as usize)
+    }
+
+    /// Returns the oldest WAL segment that holds an entry.
+    pub fn oldest_segment(&self) -> Option<u64> {
+        self.segments.first_key_value().map(|(segment, _)| *segment)
+    }
+
+    /// Returns the space that the entries take in the WAL.
+    pub fn record_bytes(&self) -> u64 {
+        self.record_bytes
     }
 
     /// Checks the order of the terms and the accounting of cached payloads.
@@ -241,7 +280,9 @@ impl RaftLog {
             "compacted < first_cached <= last + 1",
         )?;
         let (mut term, mut cached_bytes) = (self.compacted_term, 0);
+        let mut recounted = Self::default();
         for (index, slot) in self.slots() {
+            recounted.add_record(slot.position, slot.bytes);
             require(std::mem::replace(&mut term, slot.term) <= slot.term, "terms never decrease along the log")?;
             if let Some(data) = &slot.data {
                 require(index >= self.first_cached, "no entry before first_cached is cached")?;
@@ -249,6 +290,10 @@ impl RaftLog {
                 cached_bytes += data.len();
             }
         }
+        require(
+            (&recounted.segments, recounted.record_bytes) == (&self.segments, self.record_bytes),
+            "the records are counted correctly",
+        )?;
         require(cached_bytes == self.cached_bytes, "cached_bytes is the size of the cached payloads")
     }
 }

@@ -45,6 +45,7 @@ mod reads;
 mod ready;
 mod replica;
 mod replication;
+mod retention;
 mod snapshot_transfer;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,6 @@ pub use payload_files::{PayloadPlan, PayloadPlanner, UnappliedEntry};
 pub use quorum_recovery::epoch;
 pub use reads::ReadTicket;
 pub use types::{
-    CommittedEntry, FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, Ready,
-    RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,
+    CatchUpPhase, CatchUpStatus, CommittedEntry, FollowerStatus, GiveUpCause, GroupId, Membership, Notice, PeerId,
+    RaftConfig, RaftError, RaftStatus, Ready, RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,
 };

@@ -14,6 +14,7 @@ use super::membership::ConfState;
 use super::message::{Envelope, Message};
 use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
+use super::retention::Retention;
 use super::timers::Timers;
 use super::transport::{LivenessChange, Nodes};
 use super::types::{
@@ -47,6 +48,7 @@ pub struct MultiRaft<F> {
     pub(super) background: Background,
     pub(super) eviction: Eviction,
     pub(super) catch_up: CatchUpBudget,
+    pub(super) retention: Retention,
     pub(super) removed: Vec<(GroupId, u32)>,
     pub(super) outbox: Vec<Envelope>,
     pub(super) snapshots: Vec<SnapshotEvent>,
@@ -90,6 +92,7 @@ impl<F: WalFiles> MultiRaft<F> {
             background: Background::default(),
             eviction: Eviction::default(),
             catch_up: CatchUpBudget::default(),
+            retention: Retention::default(),
             removed: Vec::new(),
             outbox: Vec::new(),
             snapshots: Vec::new(),
@@ -366,7 +369,12 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Responds to `SnapshotEvent::ChunkRequested`. `chunk.index` is the last applied entry that the snapshot includes.
     pub fn send_snapshot_chunk(&mut self, group: GroupId, to: PeerId, chunk: SnapshotChunk, now_ns: u64) {
-        self.with_replica(group, now_ns, |replica, _| replica.send_snapshot_chunk(to, chunk));
+        self.with_replica(group, now_ns, |replica, _| replica.send_snapshot_chunk(to, chunk, now_ns));
+    }
+
+    /// Records the size of the snapshot that a follower is about to be sent, for `FollowerStatus::catch_up`.
+    pub fn set_snapshot_bytes(&mut self, group: GroupId, to: PeerId, bytes: u64) {
+        self.replicas.get_mut(&group).into_iter().for_each(|replica| replica.set_snapshot_bytes(to, bytes));
     }
 
     /// Acknowledges `SnapshotEvent::ChunkReceived`.
@@ -407,6 +415,10 @@ impl<F: WalFiles> MultiRaft<F> {
         self.nodes.greet(node, now_ns);
         for group in self.groups_with_node(node) {
             self.with_replica(group, now_ns, |replica, ctx| match replica.leader_state().is_some() {
+                true if restarted => {
+                    replica.abort_snapshots_to(node, ctx);
+                    replica.mark_unconfirmed(node, ctx);
+                }
                 true => replica.mark_unconfirmed(node, ctx),
                 false if restarted => replica.forget_leader(node, ctx),
                 false => {}
@@ -487,6 +499,7 @@ impl<F: WalFiles> MultiRaft<F> {
                     }),
                     alive: self.nodes.is_alive(progress.peer.node, now_ns),
                     is_full: self.nodes.is_full(progress.peer.node),
+                    catch_up: progress.catch_up_status(replica.log.compacted()),
                 }
             });
         Some(RaftStatus {

@@ -34,6 +34,20 @@ pub struct OutgoingSnapshot {
     pub sent_ns: u64,
 }
 
+/// A follower's way from needing a snapshot to being current.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct CatchUp {
+    /// The number of snapshots that were begun.
+    pub copies: u32,
+    /// The acknowledged and the whole size of the latest snapshot.
+    pub copied_bytes: u64,
+    pub total_bytes: u64,
+    /// The follower has installed that snapshot, and the log is retained from `matched` on.
+    pub is_copied: bool,
+    /// When the snapshot began, or the follower last stored a chunk or an entry.
+    pub advanced_ns: u64,
+}
+
 /// Replication progress of one follower.
 #[derive(Debug, Clone)]
 pub struct Progress {
@@ -50,6 +64,7 @@ pub struct Progress {
     /// Commit index last sent to the follower; at most the leader's.
     pub sent_commit: u64,
     pub state: ProgressState,
+    pub catch_up: Option<CatchUp>,
     /// The last index and the size of each unacknowledged message. The indexes ascend, and lie strictly between
     /// `matched` and `next`. Empty while probing.
     inflights: VecDeque<(u64, usize)>,
@@ -69,6 +84,7 @@ impl Progress {
             round: 0,
             sent_commit: 0,
             state: ProgressState::Probe { sent: false },
+            catch_up: None,
             inflights: VecDeque::new(),
             inflight_bytes: 0,
         }
@@ -121,7 +137,14 @@ impl Progress {
         self.state = ProgressState::Probe { sent: false };
     }
 
-    /// Returns the index of the snapshot in progress. The log must not be compacted past it.
+    /// Ends the snapshot, because the follower has every entry up to `matched`.
+    pub fn finish_snapshot(&mut self, matched: u64) {
+        self.matched = self.matched.max(matched);
+        self.become_probe(self.matched + 1);
+        self.catch_up.iter_mut().for_each(|catch_up| catch_up.is_copied = true);
+    }
+
+    /// Returns the index of the snapshot in progress.
     pub fn snapshot_index(&self) -> Option<u64> {
         match &self.state {
             ProgressState::Snapshot(snapshot) if snapshot.index > 0 => Some(snapshot.index),

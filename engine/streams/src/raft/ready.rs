@@ -339,11 +339,18 @@ impl PendingWrites {
         &self.groups
     }
 
-    /// Rewrites entries at the end of the WAL.
-    pub(super) fn relocate_entries<F: WalFiles>(&mut self, replica: &mut Replica, indexes: &[u64], wal: &mut Wal<F>) {
+    /// Rewrites entries at the end of the WAL. Returns false if one of them is unreadable.
+    pub(super) fn relocate_entries<F: WalFiles>(
+        &mut self,
+        replica: &mut Replica,
+        indexes: &[u64],
+        wal: &mut Wal<F>,
+    ) -> bool {
+        let mut is_readable = true;
         for &index in indexes {
             let Some(slot) = replica.log.slot(index) else { continue };
             let data = slot.data.clone().or_else(|| wal.read(slot.position, slot.bytes).map(Arc::new));
+            is_readable &= data.is_some();
             let Some(data) = data else { continue };
             replica.serial = replica.serial.wrapping_add(1);
             let (group, term) = (replica.group, slot.term);
@@ -352,5 +359,6 @@ impl PendingWrites {
             self.unstable.push(UnstableEntry { group, index, term, offset });
             self.groups.insert(group);
         }
+        is_readable
     }
 }

@@ -491,12 +491,12 @@ impl Replica {
         self.due_ns = ctx.now_ns;
     }
 
-    /// Compacts checkpointed entries that no follower needs. Entries up to `evicted` are compacted even if one does.
+    /// Compacts checkpointed entries that no follower needs. Entries up to `evicted` are compacted even if one does,
+    /// unless they are retained for it.
     pub fn compact(&mut self, evicted: u64) {
         let mut compacted = self.checkpoint.min(self.applying_index).min(self.stable).min(self.commit);
-        if let Some(leader_state) = self.leader_state() {
-            let snapshots = leader_state.followers.iter().filter_map(|progress| progress.snapshot_index()).min();
-            compacted = compacted.min(snapshots.unwrap_or(u64::MAX));
+        if let Some((after, _)) = self.retained_after() {
+            compacted = compacted.min(after);
         }
         if !self.is_singleton() {
             compacted = compacted.min(self.min_matched.max(evicted));

@@ -69,7 +69,10 @@ impl<F: WalFiles> MultiRaft<F> {
             for progress in followers {
                 let result = send(&sender, progress, log, *round, send_heartbeat, (&mut self.wal, &mut self.nodes));
                 let needs_snapshot = result.is_err() || progress.next <= log.compacted();
+                // A node that has lost its log is alive, but never answers under its earlier peer ID.
+                let is_responding = now_ns < progress.last_contact_ns + self.settings.election_timeout_ns;
                 if needs_snapshot
+                    && is_responding
                     && self.nodes.is_alive(progress.peer.node, now_ns)
                     && !matches!(progress.state, ProgressState::Snapshot(_))
                 {
@@ -90,7 +93,8 @@ fn send<F: WalFiles>(
     mut send_heartbeat: bool,
     (wal, nodes): (&mut Wal<F>, &mut Nodes),
 ) -> Result<(), Notice> {
-    if let ProgressState::Snapshot(snapshot) = &mut progress.state {
+    let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
+    if let (ProgressState::Snapshot(snapshot), true) = (&mut progress.state, is_alive) {
         let due_ns = snapshot.sent_ns + CHUNK_RETRY_HEARTBEATS * sender.heartbeat_ns;
         if let Some((data, last)) = snapshot.chunk.as_ref().filter(|_| snapshot.sent_ns == 0 || sender.now_ns >= due_ns)
         {
@@ -106,7 +110,6 @@ fn send<F: WalFiles>(
             sender.send(progress.peer, Message::InstallSnapshot(chunk), nodes);
         }
     }
-    let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
     // If the next entry is compacted, heartbeats refer to the compacted index instead.
     let is_behind = progress.next <= log.compacted();
     let limit = if progress.is_catching_up(sender.commit) { sender.catch_up_share } else { usize::MAX };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::log::EntryId;
 use super::membership::ConfState;
 use super::message::{Append, InstallSnapshot, Message};
-use super::progress::{OutgoingSnapshot, Progress, ProgressState};
+use super::progress::{CatchUp, OutgoingSnapshot, Progress, ProgressState};
 use super::replica::{Context, IncomingSnapshot, Replica};
 use super::types::{GroupId, PeerId, SnapshotChunk, SnapshotEvent};
 
@@ -29,6 +29,8 @@ pub fn start_snapshot(group: GroupId, progress: &mut Progress, events: &mut Vec<
         chunk: None,
         sent_ns: 0,
     });
+    let copies = progress.catch_up.map_or(0, |catch_up| catch_up.copies);
+    progress.catch_up = Some(CatchUp { copies, ..CatchUp::default() });
     events.push(SnapshotEvent::ChunkRequested { group, to: progress.peer, number: 0 });
 }
 
@@ -49,7 +51,7 @@ impl Replica {
     }
 
     /// Queues a chunk supplied by the stream.
-    pub fn send_snapshot_chunk(&mut self, to: PeerId, chunk: SnapshotChunk) {
+    pub fn send_snapshot_chunk(&mut self, to: PeerId, chunk: SnapshotChunk, now_ns: u64) {
         let SnapshotChunk { number, index, last, data } = chunk;
         let (term, members) = (self.log.term(index), self.members_at(index).clone());
         let committed = index <= self.commit;
@@ -63,9 +65,20 @@ impl Replica {
         if number == 0 {
             let Some(term) = term.filter(|_| committed && index > 0) else { return };
             (snapshot.index, snapshot.term, snapshot.members) = (index, term, members);
+            if let Some(catch_up) = &mut progress.catch_up {
+                (catch_up.copies, catch_up.advanced_ns) = (catch_up.copies.saturating_add(1), now_ns);
+            }
         }
         snapshot.chunk = Some((Arc::new(data), last));
         snapshot.sent_ns = 0;
+    }
+
+    /// Records the size of a follower's snapshot for its status.
+    pub fn set_snapshot_bytes(&mut self, to: PeerId, bytes: u64) {
+        let progress = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(to));
+        if let Some(catch_up) = progress.and_then(|progress| progress.catch_up.as_mut()) {
+            catch_up.total_bytes = bytes;
+        }
     }
 
     /// Returns the follower to probing, because the stream cannot complete the snapshot.
@@ -77,7 +90,7 @@ impl Replica {
     }
 
     pub(super) fn handle_snapshot_ack(&mut self, from: PeerId, index: u64, number: u32, ctx: &mut Context<'_>) {
-        let group = self.group;
+        let (group, commit) = (self.group, self.commit);
         let Some(progress) = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(from)) else {
             return;
         };
@@ -90,17 +103,15 @@ impl Replica {
         if snapshot.index != index || snapshot.number != number {
             return;
         }
-        match snapshot.chunk.take() {
-            Some((_, true)) => {
-                progress.matched = progress.matched.max(index);
-                progress.become_probe(index + 1);
-            }
-            Some((_, false)) => {
-                snapshot.number += 1;
-                ctx.snapshots.push(SnapshotEvent::ChunkRequested { group, to: from, number: snapshot.number });
-            }
-            None => {}
+        let Some((data, is_last)) = snapshot.chunk.take() else { return };
+        if is_last {
+            progress.finish_snapshot(index);
+        } else {
+            snapshot.number += 1;
+            ctx.snapshots.push(SnapshotEvent::ChunkRequested { group, to: from, number: snapshot.number });
         }
+        progress.catch_up.iter_mut().for_each(|catch_up| catch_up.copied_bytes += data.len() as u64);
+        progress.record_advance(commit, ctx.now_ns);
     }
 
     pub(super) fn handle_install_snapshot(&mut self, leader: PeerId, chunk: InstallSnapshot, ctx: &mut Context<'_>) {

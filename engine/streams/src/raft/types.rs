@@ -49,6 +49,10 @@ pub struct RaftConfig {
     pub heartbeat_ns: u64,
     /// A follower campaigns after one to two times this long without a leader.
     pub election_timeout_ns: u64,
+    /// A leader stops retaining its log for a follower that has stored nothing for this long.
+    pub catch_up_stall_ns: u64,
+    /// The limit on the entries of all logs that are retained for followers. Each takes 40 bytes of memory.
+    pub retained_entries_max: u64,
     /// Whether a replica with a corrupt log drops its entries at startup. False only for inspecting a stopped node.
     pub fence_on_corruption: bool,
     /// False only to simulate a node of an earlier release, which treats a read probe as a survey.
@@ -66,6 +70,8 @@ impl RaftConfig {
             sync_interval_ns: 0,
             heartbeat_ns: 150_000_000,
             election_timeout_ns: 1_000_000_000,
+            catch_up_stall_ns: 60_000_000_000,
+            retained_entries_max: 4_000_000,
             fence_on_corruption: true,
             knows_probes: true,
         }
@@ -190,6 +196,54 @@ pub struct FollowerStatus {
     pub current: bool,
     /// Whether its node's disk is full.
     pub is_full: bool,
+    /// Its progress, from when it needs a snapshot until it has been sent all committed entries.
+    pub catch_up: Option<CatchUpStatus>,
+}
+
+/// What a follower that needed a snapshot is receiving.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CatchUpPhase {
+    /// Its snapshot has not begun.
+    Waiting,
+    /// The snapshot.
+    Copy,
+    /// The entries after the snapshot.
+    Log,
+}
+
+/// The progress of a follower that needed a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CatchUpStatus {
+    /// What it is receiving.
+    pub phase: CatchUpPhase,
+    /// The number of snapshots that this leader has begun for it.
+    pub copies: u32,
+    /// How much of the latest snapshot it has stored.
+    pub copied_bytes: u64,
+    /// The size of that snapshot.
+    pub total_bytes: u64,
+}
+
+/// Why a leader no longer retains its log for a follower.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GiveUpCause {
+    /// The follower has stored nothing for a while.
+    Stalled {
+        /// See `RaftConfig::catch_up_stall_ns`.
+        after_ns: u64,
+    },
+    /// The WAL has grown too much.
+    DiskLimit {
+        /// See `MultiRaft::set_retention_limit`.
+        bytes_max: u64,
+    },
+    /// The retained logs have too many entries.
+    EntryLimit {
+        /// See `RaftConfig::retained_entries_max`.
+        entries_max: u64,
+    },
+    /// A retained entry cannot be read.
+    Unreadable,
 }
 
 /// One chunk of a stream snapshot.
@@ -253,6 +307,15 @@ pub enum Notice {
     Diverged {
         /// Affected group.
         group: GroupId,
+    },
+    /// The log is no longer retained for a follower that has not caught up. It may need another snapshot.
+    CatchUpGivenUp {
+        /// Affected group.
+        group: GroupId,
+        /// The follower's node.
+        node: u32,
+        /// Why.
+        cause: GiveUpCause,
     },
     /// The process of another node has restarted.
     Restarted {

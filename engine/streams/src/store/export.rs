@@ -26,6 +26,13 @@ pub struct Export {
     erased: Erasures,
 }
 
+impl Export {
+    /// Returns the size of the files that are not yet sent completely.
+    pub fn remaining_bytes(&self) -> u64 {
+        self.files.iter().map(|(_, length)| length).sum()
+    }
+}
+
 impl<B: BlockStorage> Store<B> {
     /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
     pub fn export(&mut self, extra: impl Into<Pieces>) -> Result<Export, StorageError> {

@@ -30,7 +30,8 @@ pub struct ReplicaList<'a> {
 }
 
 impl InfoTemplate {
-    /// Writes the fields after the state. Returns `None` if the group's members are not exactly the known peers.
+    /// Writes the fields after the state. Returns `None` if the group's members are not exactly the known peers, or if
+    /// one of them reports a catch-up.
     pub(crate) fn push_cluster(&self, fields: &mut Fields<'_>, replicas: ReplicaList<'_>) -> Option<()> {
         fields.raw(&self.middle);
         if self.has_replicas {
@@ -48,6 +49,9 @@ fn push_replicas(fields: &mut Fields<'_>, peers: &[NamedPeer], status: &RaftStat
     fields.raw("[");
     for (at, peer) in peers.iter().enumerate() {
         let progress = status.followers.iter().find(|follower| follower.peer.node == peer.node)?;
+        if progress.catch_up.is_some() {
+            return None;
+        }
         status.voters.iter().find(|voter| voter.node == peer.node)?;
         fields.string(if at == 0 { r#"{"name":"# } else { r#",{"name":"# }, peer.name.as_bytes());
         fields.raw(if progress.current { r#","current":true"# } else { r#","current":false"# });

@@ -18,7 +18,7 @@ mod writer;
 
 pub use files::{FileError, Part, SegmentChange, WalExtent, WalFiles};
 pub use payloads::{PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
-pub use record::{encode_record, read_u32, read_u64, Record};
+pub use record::{encode_record, encoded_size, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
 pub use segment::PREAMBLE_BYTES;
 pub use writer::{LogPosition, Wal};

@@ -37,6 +37,8 @@ struct Segment {
     refs: u32,
     /// End of its durable records.
     end: u32,
+    /// The size of the records and payload files of all earlier segments, also of those that were removed.
+    bytes_before: u64,
 }
 
 /// A write of records, which takes effect once the storage reports success.
@@ -117,11 +119,15 @@ pub(super) struct RecoveredTail {
 impl<F: WalFiles> Wal<F> {
     /// Continues a recovered WAL in a new segment.
     pub(super) fn resume(files: F, id: u64, segment_bytes: u64, segments: &[(u64, u32)], end: RecoveredTail) -> Self {
+        let segments = segments.iter().scan(0, |bytes, &(number, end)| {
+            let bytes_before = std::mem::replace(bytes, *bytes + u64::from(end));
+            Some(Segment { number, refs: 0, end, bytes_before })
+        });
         Self {
             files,
             id,
             segment_bytes: segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
-            segments: segments.iter().map(|&(number, end)| Segment { number, refs: 0, end }).collect(),
+            segments: segments.collect(),
             highest: end.highest_segment,
             preallocated: None,
             header: None,
@@ -424,7 +430,9 @@ impl<F: WalFiles> Wal<F> {
             Some(last) => self.files.close(last, u64::from(self.end)),
             None => {}
         }
-        self.segments.push_back(Segment { number, refs: 0, end: PREAMBLE_BYTES as u32 });
+        let bytes_before =
+            self.segments.back().map_or(0, |last| last.bytes_before + u64::from(last.end) + self.payload_bytes);
+        self.segments.push_back(Segment { number, refs: 0, end: PREAMBLE_BYTES as u32, bytes_before });
         self.header = Some(header);
         (self.capacity, self.payload_bytes) = (capacity, 0);
         (self.end, self.durable_end) = (PREAMBLE_BYTES as u32, PREAMBLE_BYTES as u32);
@@ -560,6 +568,12 @@ impl<F: WalFiles> Wal<F> {
     /// Returns the segment before the newest `count`.
     pub fn before_newest(&self, count: usize) -> Option<u64> {
         self.segments.iter().rev().nth(count).map(|segment| segment.number)
+    }
+
+    /// Returns the size of the records and payload files before the newest `count` segments.
+    pub fn bytes_before_newest(&self, count: usize) -> u64 {
+        let first_kept = self.segments.get(self.segments.len().saturating_sub(count));
+        first_kept.zip(self.segments.front()).map_or(0, |(kept, oldest)| kept.bytes_before - oldest.bytes_before)
     }
 
     /// Sets the size of future segments.

@@ -44,6 +44,11 @@ from services.shared.system.stream_lists import (
 MQTT_OWNER: Final = " of MQTT client "
 """In the description of a session's consumer, the client ID follows this text."""
 
+_CATCH_UP_PHASES: Final = {
+    "waiting": "waiting for a copy",
+    "copy": "copying the stream",
+    "log": "receiving what was written since the copy began",
+}
 _STREAM_COLUMNS: Final = (
     Column("Name", "name"),
     Column("Account"),
@@ -152,13 +157,15 @@ async def stream(context: Context) -> Page:
     facts |= {"Subjects": " ".join(detail.subjects)}
     consumers = [consumer_row(account, name, each) for each in detail.consumers]
     paging = context.paging(detail.consumers_found, "name or description", sort=order)
+    groups = await _quorums(context, row)
     sections = [
         *context.problems(lambda problem: (problem.account, problem.stream) == (account, name)),
         Facts("State", facts),
+        *(catch_up_table(group) for group in groups if group.catching_up),
         *_origin_tables(account, detail),
         _tools(row, detail),
         Table("Consumers", CONSUMER_COLUMNS, consumers, "No consumers were found.", paging),
-        *(replica_table("Replicas", group) for group in await _quorums(context, row)),
+        *(replica_table("Replicas", group) for group in groups),
         _configuration(detail.config),
     ]
     title = f"Bucket {name.partition('_')[2]}" if is_bucket else f"Stream {name}"
@@ -213,6 +220,25 @@ def consumer_row(account: str, stream: str, row: ConsumerRow) -> list[Value]:
         status.held_back,
         Cell(row.description, link("session", account=account, name=client_id) if is_session else ""),
     ]
+
+
+def catch_up_table(group: GroupQuorum) -> Table:
+    rows: list[list[Value]] = [
+        [
+            server_cell(server),
+            _CATCH_UP_PHASES.get(each.phase, each.phase),
+            f"{format_bytes(each.copied_bytes)} of {format_bytes(each.total_bytes)}" if each.total_bytes else "",
+            str(each.copies),
+        ]
+        for server, each in group.catching_up.items()
+    ]
+    columns = [
+        Column("Server"),
+        Column("Step"),
+        Column("Copied", is_number=True),
+        Column("Copies begun", is_number=True),
+    ]
+    return Table("Catching up", columns, rows, "")
 
 
 def replica_table(title: str, group: GroupQuorum) -> Table:

@@ -314,7 +314,9 @@ impl Node {
                 clients.outcome.write_failures += 1;
                 Ok(())
             }
-            Notice::Resumed | Notice::TornWrite { .. } | Notice::Restarted { .. } => Ok(()),
+            Notice::Resumed | Notice::CatchUpGivenUp { .. } | Notice::TornWrite { .. } | Notice::Restarted { .. } => {
+                Ok(())
+            }
             Notice::Fenced { .. } if std::mem::take(&mut self.is_reset) => Ok(()),
             _ => Err(format!("{notice:?}, though no log was damaged")),
         })
