@@ -15,6 +15,7 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 from tests.kit.monitoring import get
+from tests.kit.small_disks import small_disk
 
 MIB: Final = 1 << 20
 STREAM_MIB: Final = 5120 if is_long_run() else 96
@@ -55,6 +56,15 @@ async def fill_and_wipe(cluster: JetStreamCluster, js: JetStreamClient, mib: int
     for _ in range(mib // BATCH_MIB_MAX):
         await publish(js, BATCH_MIB_MAX)
     await cluster.start(WIPED)
+
+
+async def pause_during_the_copy(cluster: JetStreamCluster, js: JetStreamClient) -> None:
+    async def is_copying() -> bool:
+        return (await describe_wiped(js)).get("catchup", {}).get("copied_bytes", 0) > 0
+
+    await fill_and_wipe(cluster, js, 16)
+    await eventually(is_copying, within_s=60, what="the copy to begin")
+    cluster.pause(WIPED)
 
 
 async def test_wiped_replica_catches_up_with_one_copy_at_half_its_rate(tmp_path: Path) -> None:
@@ -120,13 +130,7 @@ async def test_stream_info_and_console_show_the_progress(tmp_path: Path) -> None
         jetstream_cluster(tmp_path, more=MONITORING, jetstream=slow_copy) as cluster,
         cluster.client(LEADER) as js,
     ):
-        await fill_and_wipe(cluster, js, 16)
-
-        async def is_copying() -> bool:
-            return (await describe_wiped(js)).get("catchup", {}).get("copied_bytes", 0) > 0
-
-        await eventually(is_copying, within_s=60, what="the copy to begin")
-        cluster.pause(WIPED)
+        await pause_during_the_copy(cluster, js)
         progress = (await describe_wiped(js))["catchup"]
         assert (progress["phase"], progress["copies"]) == ("copy", 1)
         assert progress["copied_bytes"] < 15 * MIB < progress["total_bytes"] < 25 * MIB
@@ -138,3 +142,19 @@ async def test_stream_info_and_console_show_the_progress(tmp_path: Path) -> None
         assert [column(table, at) for at in (0, 1, 3)] == [[WIPED], ["copying the stream"], ["1"]]
         assert " of " in column(table, 2)[0]
         cluster.resume(WIPED)
+
+
+async def test_stalled_copy_does_not_fill_the_disk_of_the_leader(tmp_path: Path) -> None:
+    disk_mib = 128
+    (tmp_path / LEADER).mkdir()
+    with small_disk(tmp_path / LEADER, megabytes=disk_mib):
+        async with (
+            jetstream_cluster(tmp_path, jetstream="max_outstanding_catchup: 4KB") as cluster,
+            cluster.client(LEADER) as js,
+        ):
+            await pause_during_the_copy(cluster, js)
+            for _ in range(disk_mib):
+                await publish(js, 1)
+            log = cluster.servers[LEADER].log_text()
+            assert "MiB of extra disk space" in log and "no space left" not in log
+            cluster.resume(WIPED)

@@ -172,7 +172,7 @@ impl Replica {
         // A round that has not begun would confirm later reads in advance.
         let leader_state = self.leader_state_mut().filter(|leader_state| round <= leader_state.round);
         let Some(progress) = leader_state.and_then(|leader_state| leader_state.progress_mut(from)) else { return };
-        progress.last_contact_ns = ctx.now_ns;
+        (progress.last_contact_ns, progress.answered_ns) = (ctx.now_ns, Some(ctx.now_ns));
         progress.round = progress.round.max(round);
         if let Some(matched) = matched.filter(|matched| *matched <= last) {
             let has_advanced = matched > progress.matched;

@@ -57,6 +57,8 @@ pub struct Progress {
     /// Next index to send. `matched < next <= last + 1`, where `last` is the leader's last index.
     pub next: u64,
     pub last_contact_ns: u64,
+    /// When it last responded. Unlike `last_contact_ns`, this does not advance when the group wakes.
+    pub answered_ns: Option<u64>,
     /// The follower has confirmed `matched` since its node last reconnected.
     pub confirmed: bool,
     /// Latest ReadIndex round that the follower acknowledged; at most the leader's.
@@ -80,6 +82,7 @@ impl Progress {
             matched: 0,
             next: last + 1,
             last_contact_ns: now_ns,
+            answered_ns: None,
             confirmed: false,
             round: 0,
             sent_commit: 0,

@@ -48,10 +48,15 @@ impl<F: WalFiles> MultiRaft<F> {
                 self.catch_up.set_lagging(group, 0);
                 continue;
             };
-            let lagging = leader_state
-                .followers
-                .iter()
-                .filter(|progress| progress.is_catching_up(*commit) && self.nodes.is_alive(progress.peer.node, now_ns));
+            // A node that has lost its log is alive, but never answers under its earlier peer ID.
+            let is_responding = |progress: &Progress| {
+                progress.answered_ns.is_some_and(|at_ns| now_ns < at_ns + self.settings.election_timeout_ns)
+            };
+            let lagging = leader_state.followers.iter().filter(|progress| {
+                progress.is_catching_up(*commit)
+                    && is_responding(progress)
+                    && self.nodes.is_alive(progress.peer.node, now_ns)
+            });
             self.catch_up.set_lagging(group, lagging.count());
             let heartbeat_ns = self.settings.heartbeat_ns;
             let sender = Sender {
@@ -69,10 +74,8 @@ impl<F: WalFiles> MultiRaft<F> {
             for progress in followers {
                 let result = send(&sender, progress, log, *round, send_heartbeat, (&mut self.wal, &mut self.nodes));
                 let needs_snapshot = result.is_err() || progress.next <= log.compacted();
-                // A node that has lost its log is alive, but never answers under its earlier peer ID.
-                let is_responding = now_ns < progress.last_contact_ns + self.settings.election_timeout_ns;
                 if needs_snapshot
-                    && is_responding
+                    && is_responding(progress)
                     && self.nodes.is_alive(progress.peer.node, now_ns)
                     && !matches!(progress.state, ProgressState::Snapshot(_))
                 {

@@ -94,7 +94,7 @@ impl Replica {
         let Some(progress) = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(from)) else {
             return;
         };
-        progress.last_contact_ns = ctx.now_ns;
+        (progress.last_contact_ns, progress.answered_ns) = (ctx.now_ns, Some(ctx.now_ns));
         let ProgressState::Snapshot(snapshot) = &mut progress.state else { return };
         if snapshot.index == index && number == RESTART {
             progress.become_probe(progress.next);

@@ -16,6 +16,8 @@ use crate::formats::PayloadFileName;
 const SYNC_MARKER_NS: u64 = 50_000_000;
 /// Delay before retrying after a disk error.
 const RETRY_NS: u64 = 500_000_000;
+/// The most segments to remove at once. A log that was retained for a follower can release thousands.
+const REMOVED_MAX: usize = 16;
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
 const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 /// Space for further records in a segment created on a full disk.
@@ -543,16 +545,21 @@ impl<F: WalFiles> Wal<F> {
 
     /// Adds a reference to a segment, which prevents its removal.
     pub fn retain(&mut self, segment: u64) {
-        if let Some(found) = self.segments.iter_mut().rev().find(|candidate| candidate.number == segment) {
+        if let Some(found) = self.segment_mut(segment) {
             found.refs += 1;
         }
     }
 
     /// Drops a reference added by `retain`.
     pub fn release(&mut self, segment: u64) {
-        if let Some(found) = self.segments.iter_mut().find(|candidate| candidate.number == segment) {
+        if let Some(found) = self.segment_mut(segment) {
             found.refs = found.refs.saturating_sub(1);
         }
+    }
+
+    fn segment_mut(&mut self, number: u64) -> Option<&mut Segment> {
+        let at = self.segments.binary_search_by_key(&number, |segment| segment.number).ok()?;
+        self.segments.get_mut(at)
     }
 
     /// Returns the number of segments.
@@ -589,9 +596,9 @@ impl<F: WalFiles> Wal<F> {
         self.before_newest(0).unwrap_or(0)
     }
 
-    /// Returns the last segment in the unreferenced prefix of the WAL.
+    /// Returns the last segment in the unreferenced prefix of the WAL, as far as one step may remove it.
     pub fn last_unreferenced(&self) -> Option<u64> {
-        let older = self.segments.len().saturating_sub(1);
+        let older = self.segments.len().saturating_sub(1).min(REMOVED_MAX);
         self.segments.iter().take(older).take_while(|segment| segment.refs == 0).last().map(|segment| segment.number)
     }
 

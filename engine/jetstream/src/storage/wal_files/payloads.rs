@@ -42,14 +42,17 @@ impl Payloads {
         }
     }
 
+    fn files_of(&self, segment: u64) -> impl Iterator<Item = &PayloadFileName> {
+        self.durable.range(PayloadFileName { segment, number: 0 }..=PayloadFileName { segment, number: u32::MAX })
+    }
+
     pub(super) fn has_files(&self, segment: u64) -> bool {
-        self.durable.iter().any(|name| name.segment == segment)
+        self.files_of(segment).next().is_some()
     }
 
     /// Returns whether a file that the records of `segment` need has been deleted.
     pub(super) fn lacks_file(&self, directory: &Path, segment: u64) -> bool {
-        let mut names = self.durable.iter().filter(|name| name.segment == segment);
-        names.any(|name| directory.join(name.to_string()).try_exists().is_ok_and(|exists| !exists))
+        self.files_of(segment).any(|name| directory.join(name.to_string()).try_exists().is_ok_and(|exists| !exists))
     }
 }
 

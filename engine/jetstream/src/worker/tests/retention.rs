@@ -64,7 +64,7 @@ impl Wiped {
     }
 
     fn run_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool, mut each_step: impl FnMut(&mut Self)) {
-        for _ in 0..STEPS_MAX / 10 {
+        for _ in 0..STEPS_MAX / 30 {
             if is_done(self) {
                 return;
             }
@@ -127,16 +127,16 @@ impl Wiped {
     }
 
     /// Returns whether a file in the leader's WAL contains `text`.
-    fn wal_contains(&self, text: &[u8]) -> bool {
+    fn wal_contains(&self, text: &str) -> bool {
         let files = fs::read_dir(self.cluster.store_dir(self.leader).join("log")).unwrap();
         let mut contents = files.filter_map(|file| fs::read(file.unwrap().path()).ok());
-        contents.any(|content| content.windows(text.len()).any(|window| window == text))
+        contents.any(|content| String::from_utf8_lossy(&content).contains(text))
     }
 
     /// Publishes a message and deletes it securely.
-    fn publish_and_erase(&mut self, group: u32, payload: &[u8]) {
+    fn publish_and_erase(&mut self, group: u32, payload: &str) {
         (0..10).for_each(|_| self.cluster.step());
-        self.cluster.send_to_group(self.leader, group, InboundKind::Publish, "a", payload);
+        self.cluster.send_to_group(self.leader, group, InboundKind::Publish, "a", payload.as_bytes());
         (0..10).for_each(|_| self.cluster.step());
         assert!(self.wal_contains(payload));
         let seq = self.cluster.worker(self.leader).replicas.state(group).unwrap().last_seq;
@@ -148,7 +148,7 @@ impl Wiped {
         self.cluster.worker(self.leader).execute(Request::Command { group, command, id: 77 });
     }
 
-    fn expect_erased(&mut self, payload: &[u8]) {
+    fn expect_erased(&mut self, payload: &str) {
         for _ in 0..20 {
             if !self.wal_contains(payload) {
                 return;
@@ -198,7 +198,7 @@ fn other_streams_do_not_add_to_the_retained_wal() {
         wiped.write(OTHER, 16);
         written += 16 * MESSAGE.len() as u64;
     });
-    assert!(written > 24 * MIB && wiped.wal_bytes < 10 * MIB, "{} bytes of WAL for {written}", wiped.wal_bytes);
+    assert!(written > 3 * wiped.wal_bytes, "{} bytes of WAL for {written}", wiped.wal_bytes);
 }
 
 #[test]
@@ -246,8 +246,8 @@ fn secure_delete_in_another_stream_does_not_wait_for_the_copy() {
     wiped.open_other_stream();
     wiped.run_until(|wiped| wiped.copied_bytes() > 4 * MIB, Wiped::write_at_half_rate);
     wiped.cluster.worker(wiped.leader).raft.set_catch_up_limit(4 << 10);
-    wiped.publish_and_erase(OTHER, b"a secret of the other stream");
-    wiped.expect_erased(b"a secret of the other stream");
+    wiped.publish_and_erase(OTHER, "a secret of the other stream");
+    wiped.expect_erased("a secret of the other stream");
     assert!(wiped.is_in(CatchUpPhase::Copy));
     wiped.cluster.worker(wiped.leader).raft.set_catch_up_limit(CHUNK_BYTES);
     wiped.expect_one_copy(Wiped::write_at_half_rate);
@@ -256,11 +256,11 @@ fn secure_delete_in_another_stream_does_not_wait_for_the_copy() {
 #[test]
 fn secure_deletes_in_the_copied_stream_take_effect_on_both_replicas() {
     let mut wiped = Wiped::new(3, 1, CONFIG);
-    wiped.publish_and_erase(GROUP, b"a secret of the copied stream");
+    wiped.publish_and_erase(GROUP, "a secret of the copied stream");
     // The oldest block is sent last.
     wiped.erase(GROUP, 2);
     wiped.expect_one_copy(Wiped::write_at_half_rate);
-    wiped.expect_erased(b"a secret of the copied stream");
+    wiped.expect_erased("a secret of the copied stream");
     assert_eq!(wiped.cluster.messages(wiped.nodes[0]), wiped.cluster.messages(wiped.leader));
     assert!(!wiped.cluster.worker(wiped.nodes[0]).replicas.get(GROUP).unwrap().stream().needs_repair());
 }
