@@ -292,7 +292,10 @@ impl World {
         if opened < replica.released {
             return Err(blame(at)(format!("it opens at entry {opened}, but has released {}", replica.released)));
         }
-        if !warnings.is_empty() && !replica.has_damage && !falls_back && replica.blocks.has_intact_checkpoints() {
+        // An index that could not be read is written again, and the checkpoint before that then needs its block.
+        let is_expected = |warning: &String| self.faults.has_io_errors && warning.ends_with("rebuilt from its block");
+        let is_quiet = warnings.iter().all(is_expected);
+        if !is_quiet && !replica.has_damage && !falls_back && replica.blocks.has_intact_checkpoints() {
             return Err(blame(at)(format!("it reports {warnings:?} although no file was damaged")));
         }
         replica.stream.begin_replay(self.log.len() as u64);
