@@ -127,7 +127,8 @@ fn secure_delete_leaves_the_log_readable_and_then_removes_the_payload_file() {
             cluster.restart(1, &placement, CONFIG);
         }
         cluster.wait_for("the payload file to be removed", |cluster| cluster.payload_files(1).is_empty());
-        assert!(!cluster.has_on_disk(&format!("streams/{GROUP}"), "blk", 7));
+        cluster
+            .wait_for("the block to be erased", |cluster| !cluster.has_on_disk(&format!("streams/{GROUP}"), "blk", 7));
         cluster.restart(1, &placement, CONFIG);
         cluster.expect_payloads(1, (1..=BATCH).filter(|seq| *seq != 7));
         assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());

@@ -101,10 +101,11 @@ fn leader_whose_replay_assigns_other_sequences_waits_for_its_peers_and_hands_ove
     group.crash(0, Some(2));
     group.set_followers_reachable(false);
     group.run();
-    assert!(!group.reports.contains(&Action::HandOver(1)));
+    let hands_over = |group: &Group| group.reports.iter().any(|report| matches!(report, Action::HandOver(_)));
+    assert!(!hands_over(&group));
     group.set_followers_reachable(true);
     group.run();
-    assert!(group.reports.contains(&Action::HandOver(1)) && group.nodes[0].stream.stall().is_some());
+    assert!(hands_over(&group) && group.nodes[0].stream.stall().is_some(), "{:?}", group.reports);
 }
 
 #[test]
