@@ -88,6 +88,11 @@ impl<B: BlockStorage> Store<B> {
         found
     }
 
+    /// Records messages as lost that the store no longer has.
+    pub(crate) fn list_as_lost(&mut self, seqs: &SeqSet) {
+        self.lost.seqs.add_all(seqs);
+    }
+
     /// Passes over the next `count` sequences, records them as lost and returns them.
     pub(crate) fn skip_lost(&mut self, count: u64) -> SeqSet {
         let (first, mut skipped) = (self.totals.last_seq + 1, SeqSet::default());

@@ -128,6 +128,7 @@ impl<B: BlockStorage> Stream<B> {
                 self.backlog.replayed_until = self.backlog.replayed_until.max(loss.replayed_until);
                 self.contents.store_mut().give_up(&loss.seqs);
                 if index <= loss.replayed_until {
+                    self.replay.lacked.insert(cause.seq);
                     self.contents.store_mut().report(format!(
                         "entry {index} is replayed without the lost message {}; counter totals, expiry and the start of \
                          consumers that depend on it may differ from before",

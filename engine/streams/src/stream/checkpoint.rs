@@ -229,7 +229,11 @@ impl<B: BlockStorage> Stream<B> {
             part("duplicate windows", &|out| self.ingest.save_window(out)),
             part("sources", &|out| self.sourcing.save(out)),
             part("batches", &|out| self.publisher.save(&self.ingest, format, out)),
-            part("schedules", &|out| (format >= Format::V2).then(|| self.contents.save_format2(out)).unwrap_or(())),
+            part("schedules", &|out| {
+                if format >= Format::V2 {
+                    self.contents.save_format2(out)
+                }
+            }),
             part("dead letters", &|out| self.dead_letters.save(format, out)),
             StatePart { name: "consumers", bytes: consumers.join(0) },
         ]

@@ -72,6 +72,11 @@ impl<B: BlockStorage> Stream<B> {
         let (found, ctx) = (self.contents.store_mut().record_loss(&loss.seqs), &mut self.env.context(out));
         found.iter().for_each(|seq| _ = self.contents.delete(seq, ctx));
         self.unreported_losses.add_all(&found);
+        // A message that a replay needed is a loss even if a later entry has removed it.
+        let lacked = self.replay.lacked.intersection(&loss.seqs);
+        self.replay.lacked = std::mem::take(&mut self.replay.lacked).without(&lacked);
+        self.contents.store_mut().list_as_lost(&lacked);
+        self.unreported_losses.add_all(&lacked);
     }
 
     /// Takes the messages that were declared lost since the last call.

@@ -13,7 +13,7 @@ use crate::entry::{self, push_record, EntryBuilder, RecordKind};
 use crate::formats::Format;
 use crate::publish::{OUTCOME_RECORD, REPLAYED_RECORD};
 use crate::retention::Loading;
-use crate::store::{BlockStorage, Unreadable};
+use crate::store::{BlockStorage, SeqSet, Unreadable};
 
 /// The last sequence of a stream after an entry.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +34,8 @@ pub(super) struct Replay {
     /// No replica can repeat the first application, so a difference no longer stops the replay.
     goes_on: bool,
     has_gone_on: bool,
+    /// The lost messages without which it has gone on, until it reaches the entry that declares their loss.
+    pub(super) lacked: SeqSet,
     /// The last sequence that this replica has put into an entry.
     recorded_seq: u64,
 }

@@ -76,6 +76,17 @@ fn messages_keep_their_sequences_if_the_total_of_a_counter_is_lost() {
 }
 
 #[test]
+fn deleted_message_is_listed_as_lost_if_a_replay_needed_it() {
+    let mut group = counters(1);
+    group.publish("a.x", "Nats-Incr: +1", "");
+    group.command(json!({"delete_message": {"seq": 1}}));
+    group.nodes[0].disk.flip("\"700\"");
+    group.crash(0, None);
+    group.run();
+    assert_eq!((group.lost(), group.nodes[0].stream.store().totals().last_seq), (vec![1], 3));
+}
+
+#[test]
 fn refused_cancellation_stays_refused_if_the_message_that_it_read_is_lost() {
     let mut group = Group::filled(1, json!({"allow_msg_schedules": true}));
     group.publish("a.x", "Nats-Schedule-Next: purge\r\nNats-Scheduler: a.5", "refused");
