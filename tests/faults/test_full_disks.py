@@ -113,6 +113,26 @@ async def test_j14_purge_frees_full_disk(tmp_path: Path, kind: FileSystem) -> No
             assert next_seq == last + 1
 
 
+@pytest.mark.parametrize("kind", FileSystem)
+async def test_j14_secure_delete_overwrites_its_block_on_a_full_disk(tmp_path: Path, kind: FileSystem) -> None:
+    secret = b"a secret that must not stay"
+    with new_file_system(tmp_path, kind) as disk:
+        async with running_server(ServerKind.NATSFLEET, config=config(disk)) as server, connect_jetstream(server) as js:
+            await js.create_stream("KEPT")
+            # So many messages that a part of the block has been written.
+            for number in range(300):
+                await js.publish("KEPT.a", (secret if number == 0 else b"").ljust(4000, b"x"))
+
+            def is_in_block() -> bool:
+                return any(secret in block.read_bytes() for block in disk.glob("js/*/streams/*/*.blk"))
+
+            await eventually(is_in_block, what="the block to be written")
+            fill(disk)
+            await publish_until_rejected(js)
+            await js.api("STREAM.MSG.DELETE.KEPT", seq=1)
+            await eventually(lambda: not is_in_block(), what="the block to be overwritten")
+
+
 async def prepare_streams(js: JetStreamClient) -> None:
     """Create `KEPT` with a consumer, and two streams whose removal frees enough space for new messages."""
     for stream, count in (("KEPT", 10), ("PURGED", 300), ("DELETED", 300)):

@@ -32,7 +32,7 @@ const POLL_NS: u64 = 2_000_000;
 const TIME_BUDGET_NS: u64 = 10_000_000;
 /// Interval between space reclamation passes.
 const RECLAIM_NS: u64 = 1_000_000_000;
-/// Bytes released from the reserve for a checkpoint that will free space.
+/// Bytes released from the reserve for a checkpoint that will free space or advance a secure delete.
 const RELEASED_BYTES: u64 = 2 << 20;
 
 /// How many checkpoints a stream writes in a row. It takes two to release all of its WAL entries.

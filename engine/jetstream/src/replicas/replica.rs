@@ -226,11 +226,13 @@ impl Replica {
             && self.stream.stall().is_none()
     }
 
-    /// Writes a checkpoint. If the disk is full and the checkpoint would free space, calls `release_reserve` and retries.
+    /// Writes a checkpoint. If the disk is full, and the checkpoint would free space or advance a secure delete, calls
+    /// `release_reserve` and retries.
     pub(crate) fn checkpoint(&mut self, release_reserve: impl FnOnce()) -> CheckpointOutcome {
         self.logged_bytes = 0;
         let mut written = self.stream.checkpoint();
-        if written == Err(StorageError::Full) && self.stream.garbage_bytes() > 0 && !self.has_used_reserve {
+        let is_urgent = self.stream.garbage_bytes() > 0 || self.stream.store().is_erasing();
+        if written == Err(StorageError::Full) && is_urgent && !self.has_used_reserve {
             release_reserve();
             (written, self.has_used_reserve) = (self.stream.checkpoint(), true);
         }
