@@ -237,8 +237,8 @@ impl Replica {
             let is_down = !ctx.nodes.is_alive(progress.peer.node, now_ns);
             match &mut progress.state {
                 ProgressState::Probe { sent } => *sent = false,
-                // A snapshot that has begun outlasts a silence. The follower may be waiting for its disk.
-                ProgressState::Snapshot(snapshot) if is_down && snapshot.index == 0 => {
+                // Once a chunk is stored, a snapshot outlasts a silence. The follower may be waiting for its disk.
+                ProgressState::Snapshot(snapshot) if is_down && snapshot.number == 0 => {
                     aborted.push(progress.peer);
                     progress.become_probe(progress.next);
                 }

@@ -227,6 +227,28 @@ fn retention_ends_for_a_follower_that_dies_during_or_after_its_copy() {
 }
 
 #[test]
+fn log_is_not_retained_for_a_follower_that_died_before_its_first_chunk() {
+    let (mut cluster, _) = Cluster::with(3, LIMITED);
+    (1..=3).for_each(|node| limit_store(&mut cluster, node, STORE_BYTES));
+    cluster.publish(1, b"first");
+    let leader = cluster.leader(GROUP);
+    cluster.pass_seconds(2);
+    let worker = cluster.worker(leader);
+    worker.raft.flush_wal(worker.clock.elapsed_ns());
+    cluster.publish(1, b"second");
+    cluster.kill(leader % 3 + 1);
+    // The log is compacted before the leader notices the silence.
+    for _ in 0..MESSAGES {
+        if !cluster.worker(leader).raft.is_retaining() {
+            cluster.publish(16, MESSAGE);
+        }
+    }
+    assert!(cluster.worker(leader).raft.is_retaining());
+    cluster.pass_seconds(5);
+    assert!(!cluster.worker(leader).raft.is_retaining() && cluster.warnings().is_empty());
+}
+
+#[test]
 fn retention_ends_at_the_disk_limit_and_a_later_copy_succeeds() {
     let mut wiped = Wiped::new(3, 1, r#"{"name":"S","subjects":["a"],"max_bytes":2097152}"#);
     limit_store(&mut wiped.cluster, wiped.leader, 3 * MIB);
