@@ -290,6 +290,7 @@ impl Checkpoints {
             self.is_flushing = true;
         }
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
+        raft.files().needs_space = self.is_disk_full;
         self.has_work = self.is_flushing || !self.queued.is_empty();
         if self.is_marked && !self.is_flushing && self.erased.is_empty() && all_open {
             // A marker that stays only makes the next start replace the WAL once more.

@@ -85,6 +85,8 @@ pub struct WalDir {
     payloads: Payloads,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
+    /// The disk is full, so the space of a removed file is needed at once.
+    pub(crate) needs_space: bool,
     writes_through: bool,
     /// The active segment's number and output, if writes go through.
     output: Option<(u64, SegmentOutput)>,
@@ -147,6 +149,7 @@ impl WalDir {
             is_restore_failing: false,
             payloads: Payloads::default(),
             recycles: true,
+            needs_space: false,
             writes_through: false,
             output: None,
             queued: Vec::new(),
@@ -309,10 +312,10 @@ impl WalDir {
         Ok(())
     }
 
-    /// Closes a removed file. That frees its blocks, which is slow, so another thread does it unless the space or the
-    /// erasure is needed now.
+    /// Closes a removed file. That frees its blocks, which is slow, so another thread does it unless the space is needed
+    /// now. The log that was retained for a follower would block this thread for seconds.
     fn close_removed(&self, file: impl Send + 'static) {
-        if self.recycles && self.thread.is_some() {
+        if !self.needs_space && self.thread.is_some() {
             // If no thread can be started, it happens here.
             let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(file));
         }
