@@ -457,6 +457,10 @@ impl Consumer {
     fn skip_message(&mut self, seq: u64, is_redelivery: bool) {
         if is_redelivery {
             self.leader.redeliveries.pop_front();
+            // A removal misses an uncommitted delivery that an earlier filter selected.
+            if self.position.pending.get(seq).is_some_and(|entry| !entry.is_committed()) {
+                self.position.pending.remove(seq);
+            }
             return;
         }
         self.position.delivered.stream = seq;
