@@ -68,6 +68,7 @@ fn replay_repeats_the_first_application() {
     // Guard against runs that exercise nothing. Each run checks that it seals, evicts, compresses and compacts.
     let (sum, runs) = (&*SUM, SEEDS as usize);
     assert!(sum.crashes > 10 * runs && sum.fallbacks > runs && sum.replayed > 100 * runs, "{sum:?}");
+    assert!(sum.pauses > 20 * runs, "{sum:?}");
     assert!(sum.acknowledged > 100 * runs && sum.refused > 30 * runs && sum.confirmed_acks > 5 * runs, "{sum:?}");
     assert!(sum.comparisons > 20 * runs && sum.erased > 5 * runs && sum.snapshots > runs && sum.repairs > 0, "{sum:?}");
 }

@@ -265,6 +265,7 @@ impl Responder {
             replicas.get(group).is_some_and(|replica| replica.is_leader()) || !replicas.damaged().contains(&group);
         let (start_ns, spent_ns) = (self.clock.elapsed_ns(), self.spent_ns.entry(group).or_default());
         let (room, end_ns) = match outcome {
+            Outcome::Answer(_) if replicas.is_busy(group) => (0, 0),
             Outcome::Answer(_) => (self.output.room(group), start_ns + STREAM_TIME_NS.saturating_sub(*spent_ns)),
             Outcome::Refuse(_) => (usize::MAX, u64::MAX),
         };

@@ -104,10 +104,10 @@ impl Proposer {
         }
     }
 
-    /// Proposes a stream's queued entries in order while its group has capacity.
+    /// Proposes a stream's queued entries in order while its group has capacity and the stream is not busy.
     fn propose_queued(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
         while replicas.get(group).is_some_and(Replica::has_queued) {
-            if !self.can_propose(raft, group) {
+            if !self.can_propose(raft, group) || replicas.is_busy(group) {
                 self.backlogged.insert(group);
                 return;
             }

@@ -223,6 +223,7 @@ impl Replica {
             && (self.released_to < self.stream.applied()
                 || self.stream.garbage_bytes() > 0
                 || self.stream.store().awaits_checkpoints())
+            && !self.stream.is_busy()
             && self.stream.stall().is_none()
     }
 

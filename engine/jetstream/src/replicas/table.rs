@@ -14,6 +14,7 @@ use natsfleet_streams::api::{Command, Query, Stalls, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::Role;
+use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{
     Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Storage, Stream, CLOCK_STEP_NS,
 };
@@ -36,6 +37,14 @@ use crate::storage::wal::Raft;
 
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
+
+/// The streams of one iteration share a step of work, but each gets at least this much.
+const SHARE_WORK_MIN: u64 = STEP_WORK / 16;
+
+struct WaitingQuery {
+    query: Query,
+    request_id: u64,
+}
 
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {
@@ -61,6 +70,8 @@ pub(crate) struct Replicas {
     isolated: BTreeSet<u32>,
     /// Streams with an entry to propose.
     to_propose: BTreeSet<u32>,
+    /// Streams that are in the middle of a long entry, each with the queries that wait for its end.
+    busy: BTreeMap<u32, Vec<WaitingQuery>>,
     /// Streams that must be rebuilt from other replicas.
     damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
@@ -101,6 +112,7 @@ impl Replicas {
             touched: BTreeSet::new(),
             isolated: BTreeSet::new(),
             to_propose: BTreeSet::new(),
+            busy: BTreeMap::new(),
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
             now_ns: clock.wall_ns(),
@@ -201,9 +213,12 @@ impl Replicas {
         self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
     }
 
-    /// Returns true if a stream awaits a delivery pass or has an entry to propose, or if a response is incomplete.
+    /// Returns true if a stream is busy, awaits a delivery pass or has an entry to propose, or if a response is incomplete.
     pub(crate) fn has_work(&self) -> bool {
-        !self.touched.is_empty() || !self.to_propose.is_empty() || self.responses.next_group().is_some()
+        !self.busy.is_empty()
+            || !self.touched.is_empty()
+            || !self.to_propose.is_empty()
+            || self.responses.next_group().is_some()
     }
 
     pub(super) fn take_to_propose(&mut self) -> BTreeSet<u32> {
@@ -249,6 +264,9 @@ impl Replicas {
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.stream().needs_repair() {
                 self.repairing.insert(group);
+            }
+            if replica.stream().is_busy() {
+                self.busy.entry(group).or_default();
             }
             if let Some(error) = replica.detect_write_error() {
                 self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
@@ -327,8 +345,34 @@ impl Replicas {
 
     /// Applies the queued entries, and returns them by stream.
     pub(crate) fn apply_queued(&mut self) -> Vec<Apply> {
+        let work = (STEP_WORK / self.unapplied.len().max(1) as u64).max(SHARE_WORK_MIN);
         let queued = std::mem::take(&mut self.unapplied).into_iter();
-        self.run(queued.map(|(group, entries)| Apply { group, entries, digests: Vec::new() }).collect())
+        self.run(queued.map(|(group, entries)| Apply { group, entries, work, digests: Vec::new() }).collect())
+    }
+
+    /// Has the next `apply_queued` do a step of each busy stream.
+    pub(crate) fn queue_busy(&mut self) {
+        self.busy.keys().for_each(|&group| _ = self.unapplied.entry(group).or_default());
+    }
+
+    pub(crate) fn has_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Runs the queries of the streams that are no longer busy, and returns those streams.
+    pub(crate) fn take_caught_up(&mut self) -> Vec<u32> {
+        let caught_up: Vec<u32> = self.busy.keys().copied().filter(|&group| !self.is_busy(group)).collect();
+        for &group in &caught_up {
+            for WaitingQuery { query, request_id } in self.busy.remove(&group).unwrap_or_default() {
+                self.query(group, query, request_id);
+            }
+        }
+        caught_up
+    }
+
+    /// Returns whether a stream has committed entries that it is still applying.
+    pub(crate) fn is_busy(&self, group: u32) -> bool {
+        !self.busy.is_empty() && self.get(group).is_some_and(|replica| replica.stream().is_busy())
     }
 
     /// Runs tasks on different streams, in parallel if that is faster, and processes their effects. Returns the tasks of
@@ -372,9 +416,12 @@ impl Replicas {
         self.process_effects(group);
     }
 
-    /// Runs a query on a stream.
+    /// Runs a query on a stream, as soon as that is not busy.
     pub(crate) fn query(&mut self, group: u32, query: Query, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
+        if replica.stream().is_busy() {
+            return self.busy.entry(group).or_default().push(WaitingQuery { query, request_id });
+        }
         let result = replica.stream_mut().query(query, self.now_ns);
         if replica.stream().needs_repair() {
             self.process_effects(group);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use natsfleet_streams::stream::{Digest, Effects};
+use natsfleet_streams::stream::{Digest, Effects, Stream};
 
 use crate::replicas::replica::Replica;
 use crate::replicas::workers::Task;
+use crate::storage::block_files::StreamFiles;
 
 /// A committed entry of a stream.
 pub(crate) struct Entry {
@@ -13,10 +14,12 @@ pub(crate) struct Entry {
     pub data: Arc<Vec<u8>>,
 }
 
-/// Applies consecutive entries of a stream, except those that it has applied before.
+/// Applies consecutive entries of a stream, except those that it has applied before, or does one step of a long one.
 pub(crate) struct Apply {
     pub group: u32,
     pub entries: Vec<Entry>,
+    /// The work after which the stream pauses, beyond what entries of this size ordinarily take.
+    pub work: u64,
     /// The digests that the entries have produced.
     pub digests: Vec<Digest>,
 }
@@ -32,12 +35,23 @@ impl Task for Apply {
 
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
         let stream = replica.stream_mut();
+        let (mut step, mut known) = (stream.store().begin_step(self.work), stream.applied());
+        let mut collect_digest = |stream: &Stream<StreamFiles>| {
+            if let Some(digest) =
+                stream.last_scan().filter(|digest| (known + 1..=stream.applied()).contains(&digest.entry))
+            {
+                known = digest.entry;
+                self.digests.push(digest);
+            }
+        };
         for Entry { index, data } in &self.entries {
             if stream.applied() < *index {
-                stream.apply(*index, data, effects);
+                stream.apply_within(&mut step, *index, data, effects);
+                collect_digest(stream);
             }
-            self.digests.extend(stream.last_scan().filter(|digest| digest.entry == stream.applied()));
         }
+        stream.continue_applying(step, effects);
+        collect_digest(stream);
     }
 }
 

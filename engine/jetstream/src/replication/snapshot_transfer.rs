@@ -123,6 +123,9 @@ impl SnapshotTransfers {
     ) {
         while self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
             let Some((group, to)) = self.queued.pop_front() else { return };
+            if replicas.is_busy(group) {
+                return self.queued.push_back((group, to));
+            }
             let is_permitted = may_replace(raft, replicas, group, to.node);
             let Some(replica) = replicas.get_mut(group) else { continue };
             if !is_permitted {

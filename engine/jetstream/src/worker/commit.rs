@@ -28,10 +28,10 @@ impl StreamWorker {
         }
     }
 
-    /// Like `commit`, but returns only when no write is in flight.
+    /// Like `commit`, but returns only when no write is in flight and no stream is busy.
     pub(super) fn commit_and_wait(&mut self) {
         self.commit();
-        while self.raft.is_writing() && self.state != super::State::Halted {
+        while (self.raft.is_writing() || self.replicas.has_busy()) && self.state != super::State::Halted {
             self.raft.files().wait_for_write(STALL_MAX);
             self.commit();
         }
@@ -114,6 +114,7 @@ impl StreamWorker {
                 self.replicas.queue_entry(group, Entry { index, data });
             }
         }
+        self.replicas.queue_busy();
         self.apply_queued();
         self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
@@ -122,6 +123,7 @@ impl StreamWorker {
                 self.handle_role_change(group, role);
             }
         }
+        self.replicas.take_caught_up().into_iter().for_each(|group| self.lead_if_caught_up(group));
         // Stepping down ends the suspension.
         for group in ready.leaving.drain(..) {
             self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));

@@ -25,9 +25,18 @@ impl StreamWorker {
         }
     }
 
-    /// Returns whether a newly elected replica has yet to apply entries of earlier terms, for lack of a message.
+    /// Returns whether a newly elected replica has yet to apply entries of earlier terms.
     pub(super) fn must_wait_to_lead(&self, group: u32) -> bool {
-        self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && replica.stream().stall().is_some())
+        let follower = self.replicas.get(group).filter(|replica| !replica.is_leader());
+        follower.is_some_and(|replica| replica.stream().is_busy() || replica.stream().stall().is_some())
+    }
+
+    /// Lets an elected replica lead, if it has had to wait and need not any longer.
+    pub(super) fn lead_if_caught_up(&mut self, group: u32) {
+        let is_waiting = self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped());
+        if is_waiting && self.raft.role(group) == Some(Role::Leader) && !self.must_wait_to_lead(group) {
+            self.handle_role_change(group, Role::Leader);
+        }
     }
 
     pub(super) fn run_repairs(&mut self) {
@@ -45,11 +54,7 @@ impl StreamWorker {
             {
                 self.checkpoints.enqueue(std::iter::once(group));
             }
-            let is_waiting =
-                self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped());
-            if is_waiting && self.raft.role(group) == Some(Role::Leader) && !self.must_wait_to_lead(group) {
-                self.handle_role_change(group, Role::Leader);
-            }
+            self.lead_if_caught_up(group);
         }
     }
 }

@@ -398,7 +398,8 @@ impl StreamWorker {
         let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
         let mut rejection = self.replicas.quotas().check(account, config.num_replicas, storage, bytes);
         if rejection.is_none() && storage == Storage::Memory {
-            let unapplied = (replica.queued_bytes() + self.raft.buffered_bytes(group)) as u64;
+            let unapplied =
+                (replica.queued_bytes() + self.raft.buffered_bytes(group) + replica.stream().backlog_bytes()) as u64;
             rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
         }
         if rejection.is_some() || bypasses_wal {

@@ -6,6 +6,7 @@ mod catch_up;
 mod checkpoints;
 mod consumers;
 mod direct_gets;
+mod long_entries;
 mod payload_files;
 mod repairs;
 mod retention;

@@ -56,6 +56,8 @@ pub struct ReplayOutcome {
     pub fallbacks: usize,
     /// Entries that a replica applied for at least the second time.
     pub replayed: usize,
+    /// How often a replica continued an entry that had taken more than one step.
+    pub pauses: usize,
     /// Comparisons of a replica's whole state with that of the replica that never crashed.
     pub comparisons: usize,
     /// Publishes that were acknowledged and refused.
@@ -86,6 +88,7 @@ impl ReplayOutcome {
         self.crashes += other.crashes;
         self.fallbacks += other.fallbacks;
         self.replayed += other.replayed;
+        self.pauses += other.pauses;
         self.comparisons += other.comparisons;
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;

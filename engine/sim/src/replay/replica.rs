@@ -8,7 +8,7 @@ use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::{Format, PayloadFileName};
 use natsfleet_streams::raft::UnappliedEntry;
 use natsfleet_streams::repair::{self, Action, GroupView, Peer, Repair};
-use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError, STEP_WORK};
 use natsfleet_streams::stream::{
     BatchLimits, Effects, InboundKind, OpenBatches, PlanLimits, Stream, StreamConfig, StreamSetup,
 };
@@ -120,7 +120,8 @@ impl Replica {
     /// Starts a process on `blocks`. It also returns the warnings about those.
     pub fn open(blocks: FaultyBlocks, config: &StreamConfig, rng: &mut SimRng) -> Result<(Self, Vec<String>), String> {
         let opened = Stream::open(draw_setup(rng), config.clone(), blocks.clone());
-        let (stream, report) = opened.map_err(|error| format!("its files do not open: {error}"))?;
+        let (mut stream, report) = opened.map_err(|error| format!("its files do not open: {error}"))?;
+        stream.set_step_work([50, 2000, STEP_WORK][rng.below(3)]);
         let replica = Self {
             stream,
             blocks,
@@ -167,6 +168,24 @@ impl Replica {
         }
         self.stream.deliver(now_ns, &mut self.out);
         entry.push_records(&std::mem::take(&mut self.out.propose));
+    }
+
+    /// Applies the waiting entries in short steps, between which it does what a busy stream may. Returns their number.
+    pub fn finish_applying(&mut self, now_ns: i64, rng: &mut SimRng) -> Result<usize, String> {
+        let mut steps = 0;
+        while self.stream.is_busy() {
+            match rng.below(8) {
+                0 if self.stream.checkpoint().is_ok() => return Err("it wrote a checkpoint within an entry".into()),
+                1 => self.stream.store().evict_indexes(),
+                2 => self.stream.tick(now_ns, &mut self.out),
+                3 => self.stream.deliver(now_ns, &mut self.out),
+                4 => drop(self.stream.stalls(9, now_ns)),
+                _ => {}
+            }
+            self.stream.continue_applying(self.stream.store().begin_step(1 + rng.below(100) as u64), &mut self.out);
+            steps += 1;
+        }
+        Ok(steps)
     }
 
     /// Lets the store take its next blocks from payload files, if the entries after the applied one qualify.

@@ -211,10 +211,14 @@ impl World {
         if self.rng.percent(30) {
             replica.plan_blocks(entries, &mut self.rng);
         }
+        let last = (from + entries.len()) as u64;
         for (index, data) in (from as u64 + 1..).zip(entries) {
-            replica.stream.apply(index, data, &mut replica.out);
+            replica.stream.apply_within(&mut replica.stream.store().begin_step(0), index, data, &mut replica.out);
             outcome.replayed += usize::from(index <= replica.applied_max);
             replica.applied_max = replica.applied_max.max(index);
+            if index == last || self.rng.percent(70) {
+                outcome.pauses += replica.finish_applying(self.now_ns, &mut self.rng).map_err(blame(at))?;
+            }
             if replica.stream.applied() == index && replica.stream.running_hash() != self.hashes[index as usize - 1] {
                 let found = format!("{:?}{}", replica.stream.store().totals(), consumer_states(&mut replica.stream));
                 return Err(blame(at)(format!("entry {index} has another result than at first: {found}")));
@@ -466,8 +470,11 @@ impl World {
         stream.set_leader(false, self.now_ns, out);
         for at in 0..2 {
             self.catch_up(at)?;
-            for _ in 0..3 {
-                self.replicas[at].checkpoint(&mut self.clients.outcome);
+            // One checkpoint overwrites deleted messages in only a few compressed blocks.
+            for round in 0..20 {
+                if round < 3 || self.replicas[at].stream.store().is_erasing() {
+                    self.replicas[at].checkpoint(&mut self.clients.outcome);
+                }
             }
             self.clients.acknowledged.check_erased(&self.replicas[at].blocks).map_err(blame(at))?;
             self.compare(at)?;

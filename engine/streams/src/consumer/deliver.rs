@@ -8,7 +8,7 @@ use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::store::{BlockStorage, Store, Unfinished, Unreadable};
+use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable};
 
 /// Result of looking for the next message.
 enum Next {
@@ -49,8 +49,7 @@ impl Consumer {
         }
         self.leader.is_searching = false;
         let mut allowance = self.leader.pacing.begin(ctx.store.totals().last_seq, ctx.out.queued_bytes, ctx.now_ns);
-        let step = ctx.store.begin_step();
-        while self.leader.pacing.allows(&allowance) && !ctx.store.has_done_step(step) {
+        while self.leader.pacing.allows(&allowance) && !ctx.store.has_done(ctx.step) {
             let start = ctx.out.outgoing.len();
             if !self.deliver_one(ctx) {
                 return self.leader.is_searching;
@@ -140,7 +139,7 @@ impl Consumer {
 
     #[inline]
     fn next_message<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> Next {
-        if self.is_counting(ctx.store) {
+        if self.is_counting(ctx.store, ctx.step) {
             return Next::Unfinished;
         }
         while let Some(&seq) = self.leader.redeliveries.front() {
@@ -162,7 +161,7 @@ impl Consumer {
         if self.is_ordered() {
             return self.next_by_key(ctx).map_or_else(Next::NoFreeKey, |seq| Next::Message(seq, false));
         }
-        match self.position.next(&mut self.filter, ctx.store) {
+        match self.position.next(&mut self.filter, ctx.store, ctx.step) {
             Ok(found) => found.map_or(Next::End, |seq| Next::Message(seq, false)),
             Err(Unfinished) => Next::Unfinished,
         }
@@ -181,10 +180,14 @@ impl Consumer {
         limit > 0 && self.position.policy != AckPolicy::None && self.position.pending.num_ack_pending() as i64 >= limit
     }
 
-    /// Does one step towards `num_pending` if that would load many indexes. Returns true if more steps are needed.
+    /// Does one step towards `num_pending`. Returns true if more steps are needed.
     #[inline]
-    pub(crate) fn is_counting<B: BlockStorage>(&mut self, store: &Store<B>) -> bool {
-        self.leader.num_pending.is_none() && !store.prepare_count(&mut self.filter, self.position.filtered_from())
+    pub(crate) fn is_counting<B: BlockStorage>(&mut self, store: &Store<B>, step: Step) -> bool {
+        self.leader.num_pending.is_none() && self.count_matches(store, step).is_err()
+    }
+
+    fn count_matches<B: BlockStorage>(&mut self, store: &Store<B>, step: Step) -> Result<u64, Unfinished> {
+        store.count_in_steps(&mut self.filter, &mut self.tally, self.position.counted_from(), step)
     }
 
     /// Returns the number of messages not yet delivered, and caches it.
@@ -194,7 +197,8 @@ impl Consumer {
             // Not cached, because the next messages to be stored are still before the start.
             None if self.position.delivered.stream > store.totals().last_seq => 0,
             None => {
-                let num_pending = self.position.num_pending(&mut self.filter, store);
+                let matches = self.count_matches(store, Step::UNLIMITED).unwrap_or_default();
+                let num_pending = self.position.num_pending(matches, store);
                 self.leader.num_pending = Some(num_pending);
                 num_pending
             }
@@ -204,7 +208,7 @@ impl Consumer {
     /// Drops the cached `num_pending`, which is wrong if an index was unavailable or a subject unknown.
     pub(crate) fn recount_pending(&mut self) {
         self.filter.forget_progress();
-        self.leader.num_pending = None;
+        (self.tally, self.leader.num_pending) = (Tally::default(), None);
     }
 
     /// Ends the `no_wait` requests, except those with an expiry that have received nothing.

@@ -113,7 +113,7 @@ impl Consumer {
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
-        if request.no_wait && !self.is_counting(ctx.store) {
+        if request.no_wait && !self.is_counting(ctx.store, ctx.step) {
             let requested = self.leader.waiting.messages_requested();
             let redeliveries = self.leader.redeliveries.iter().filter(|&&seq| self.awaits_redelivery(seq, ctx.store));
             let available = redeliveries.take(requested.max(1) as usize).count() as u64 + self.num_pending(ctx.store);
@@ -356,7 +356,8 @@ impl Consumer {
             self.leader.wake_ns = now_ns + NO_INTEREST_BACKOFF_NS;
         }
         if self.config.ack_policy == AckPolicy::None {
-            self.leader.redeliveries.push_back(delivered.seq);
+            // After a reset the message is still to come, and sending it now would pass over those before it.
+            self.leader.redeliveries.extend((delivered.seq <= self.position.delivered.stream).then_some(delivered.seq));
             return;
         }
         let entry = self.position.pending.get_mut(delivered.seq).filter(|entry| !entry.ack_proposed && !entry.queued);

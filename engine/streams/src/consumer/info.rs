@@ -19,7 +19,7 @@ impl Consumer {
 
     /// Returns the consumer's state, without its dead letters.
     pub(crate) fn view<B: BlockStorage>(&mut self, ctx: &ConsumerContext<'_, B>) -> ConsumerView {
-        let is_counting = self.is_counting(ctx.store);
+        let is_counting = self.is_counting(ctx.store, ctx.step);
         let num_pending = if is_counting { 0 } else { self.num_pending(ctx.store) };
         let (position, leader, paused) = (&self.position, &self.leader, self.is_paused(ctx.now_ns));
         let sequence_info = |pair: SequencePair, last_ns: i64| SequenceInfo {

@@ -49,6 +49,7 @@ impl Consumer {
             leader.key_search.iter().all(|search| search.queues().is_consistent()),
             "the queues of the keys are counted correctly and within their limits",
         )?;
+        require(store.confirms(&self.filter, self.tally), "the tally of matching messages is true")?;
         if !is_leader {
             return require(
                 delivered == committed && all_pending(&|entry| entry.unrecorded == 0 && !entry.ack_proposed),

@@ -83,10 +83,9 @@ impl Consumer {
         store: &mut Store<impl BlockStorage>,
         ctx: &StreamContext<'_>,
     ) {
-        let was_pending = self.position.pending.get(seq).is_some();
         let is_first = self.position.pass_to(seq, &mut self.filter, store);
         self.position.apply_delivery(seq, consumer_seq, ctx.time_ns, || is_first && store.contains(seq));
-        if ctx.is_leader && !was_pending && self.position.pending.get(seq).is_some() {
+        if std::mem::take(&mut self.position.has_added_pending) && ctx.is_leader {
             // The leader restarted its consumers, after a clock step, while this record was being committed.
             (self.leader.key_search, self.leader.num_pending) = (None, None);
             self.start_missing_timers(ctx.time_ns);

@@ -47,7 +47,7 @@ use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
 use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, Step, Store, Tally};
 use holds::Holds;
 use key_rule::KeyRule;
 use key_search::KeySearch;
@@ -60,6 +60,8 @@ use push::PushState;
 /// The stream's store, output and clock, borrowed for one call.
 pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) store: &'a mut Store<B>,
+    /// All consumers of the call share it.
+    pub(crate) step: Step,
     pub(crate) out: &'a mut Effects,
     pub(crate) setup: &'a StreamSetup,
     pub(crate) recent_deliveries: &'a mut RecentDeliveries,
@@ -138,6 +140,8 @@ pub(crate) struct Consumer {
     /// module changes `config`, and renews this copy.
     stored_config: Box<[u8]>,
     filter: Filter,
+    /// Every replica keeps it up to date, so that a new leader need not count the pending messages.
+    tally: Tally,
     position: Position,
     /// `i64::MIN` when it is not paused.
     paused_until_ns: i64,
@@ -172,6 +176,7 @@ impl Consumer {
         let replay_to = store.totals().last_seq;
         filter.track_from(replay_to + 1);
         let mut consumer = Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup);
+        consumer.tally = Tally::none_from(replay_to + 1);
         consumer.configure_order(ctx.format);
         consumer
     }
@@ -192,6 +197,7 @@ impl Consumer {
             stored_config: encode_config(&config),
             config,
             filter,
+            tally: Tally::default(),
             position,
             paused_until_ns,
             replay_to,
@@ -309,6 +315,7 @@ impl Consumer {
     #[inline]
     pub(crate) fn on_stored(&mut self, seq: u64) {
         self.filter.on_match_stored(seq, self.position.delivered.stream + 1);
+        self.tally.on_stored(seq);
         if let Some(num_pending) = &mut self.leader.num_pending {
             *num_pending += 1;
         }
@@ -316,6 +323,7 @@ impl Consumer {
 
     /// Handles removal of a matching message. Returns its consumer sequence and delivery count if it was pending.
     pub(crate) fn on_removed(&mut self, seq: u64) -> Option<(u64, u32)> {
+        self.tally.on_removed(seq);
         if self.position.is_undelivered(seq) {
             if let Some(num_pending) = &mut self.leader.num_pending {
                 *num_pending = num_pending.saturating_sub(1);
@@ -372,6 +380,9 @@ impl Consumer {
                     self.apply_ordered_delivery(seq, consumer_seq, store, ctx);
                     continue;
                 }
+                if seq > self.earlier_filter_until {
+                    self.tally.on_read(self.position.unread_from(), seq, || store.contains(seq));
+                }
                 if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || store.contains(seq)) && is_v2 {
                     removed.push((consumer_seq, seq));
                 }
@@ -388,9 +399,10 @@ impl Consumer {
         }
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
+        let has_added_pending = std::mem::take(&mut self.position.has_added_pending);
         if !ctx.is_leader {
             self.leader.num_pending = None;
-        } else if self.position.delivered != delivered {
+        } else if has_added_pending || self.position.delivered != delivered {
             // The leader restarted its consumers, after a clock step, while this record was being committed.
             self.leader.num_pending = None;
             self.start_missing_timers(ctx.time_ns);

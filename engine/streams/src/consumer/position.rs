@@ -10,7 +10,7 @@ use super::pending::{Pending, PendingEntry, PARKED};
 use super::AckPolicy;
 pub(super) use crate::api::SequencePair;
 use crate::encoding::binary::Reader;
-use crate::store::{BlockStorage, Filter, Store, Unfinished};
+use crate::store::{BlockStorage, Filter, Step, Store, Unfinished};
 
 /// A consumer's delivery and ack state.
 #[derive(Debug, Default)]
@@ -30,6 +30,8 @@ pub(crate) struct Position {
     pub(super) initial_until: u64,
     /// Whether the timers of pending messages are replicated, as they are from format 2 on.
     pub(super) has_timers: bool,
+    /// The log has made a message pending that this replica had not delivered, so it has no timer yet.
+    pub(super) has_added_pending: bool,
     /// For a consumer that is ordered by key: the messages before `committed` of which the log has no delivery.
     pub(super) passed_over: Option<Box<PassedOver>>,
 }
@@ -55,11 +57,12 @@ impl Position {
     pub(super) fn next<B: BlockStorage>(
         &self,
         filter: &mut Filter,
-        store: &mut Store<B>,
+        store: &Store<B>,
+        step: Step,
     ) -> Result<Option<u64>, Unfinished> {
         match self.next_initial(self.delivered.stream + 1, store) {
             Some(seq) => Ok(Some(seq)),
-            None => store.next_in_steps(filter, self.filtered_from()),
+            None => store.next_in_steps(filter, self.filtered_from(), step),
         }
     }
 
@@ -84,6 +87,20 @@ impl Position {
         self.delivered.stream.max(self.initial_until) + 1
     }
 
+    /// Returns the sequence from which the log has no delivery of any matching message.
+    #[inline]
+    pub(super) fn unread_from(&self) -> u64 {
+        self.committed.stream.max(self.initial_until) + 1
+    }
+
+    /// Returns where `num_pending` starts to count the matching messages.
+    pub(super) fn counted_from(&self) -> u64 {
+        match self.passed_over {
+            Some(_) => self.unread_from(),
+            None => self.filtered_from(),
+        }
+    }
+
     /// Returns the first undelivered message at or after `from`, which may have been passed over.
     #[inline]
     pub(super) fn next_undelivered<B: BlockStorage>(
@@ -105,18 +122,19 @@ impl Position {
         }
     }
 
-    /// Counts the messages not yet delivered.
-    pub(super) fn num_pending<B: BlockStorage>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
+    /// Counts the messages not yet delivered. `matches` is the number of matching ones from `counted_from` on.
+    pub(super) fn num_pending<B: BlockStorage>(&self, matches: u64, store: &Store<B>) -> u64 {
         let Some(passed_over) = &self.passed_over else {
-            return self.count_from(self.delivered.stream + 1, filter, store);
+            return matches + self.count_initial(self.delivered.stream + 1, store);
         };
         let uncommitted = self.pending.iter().filter(|entry| !entry.is_committed()).count() as u64;
-        (passed_over.len() + self.count_from(self.committed.stream + 1, filter, store)).saturating_sub(uncommitted)
+        (passed_over.len() + matches + self.count_initial(self.committed.stream + 1, store)).saturating_sub(uncommitted)
     }
 
-    fn count_from<B: BlockStorage>(&self, from: u64, filter: &mut Filter, store: &Store<B>) -> u64 {
-        let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.contains(seq)).count();
-        initial as u64 + store.count(filter, from.max(self.initial_until + 1))
+    fn count_initial<B: BlockStorage>(&self, from: u64, store: &Store<B>) -> u64 {
+        let rest = &self.initial_seqs[self.initial_seqs.partition_point(|&seq| seq < from)..];
+        store.add_work(rest.len() as u64);
+        rest.iter().filter(|&&seq| store.contains(seq)).count() as u64
     }
 
     /// Returns whether a matching message is still due for its first delivery.
@@ -234,6 +252,7 @@ impl Position {
                         (Some(_), false) => drop(self.pending.remove(seq)),
                         (None, true) => {
                             self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
+                            self.has_added_pending = true;
                         }
                         (None, false) => {}
                     }

@@ -17,7 +17,7 @@ use crate::api::{Effects, StreamSetup};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Filter, Store, UNKNOWN_SUBJECT};
+use crate::store::{BlockStorage, Store, Tally, MESSAGE_WORK, UNKNOWN_SUBJECT};
 
 /// Entries in the timer heap beyond two per consumer. Deleted consumers leave theirs behind.
 const STALE_TIMERS_MAX: usize = 1024;
@@ -148,7 +148,7 @@ impl Consumers {
             let before = consumer.config.clone();
             change(consumer);
             if consumer.config.filters() != before.filters() {
-                consumer.earlier_filter_until = last_seq;
+                (consumer.earlier_filter_until, consumer.tally) = (last_seq, Tally::none_from(last_seq + 1));
                 self.refiltered.insert(number);
             }
         }
@@ -236,6 +236,7 @@ impl Consumers {
             let Some(consumer) = self.list.get_mut(*number) else { return false };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
+                consumer.tally = Tally::default();
             }
             consumer.position.pending.first().is_some() || !consumer.position.exhausted.is_empty()
         });
@@ -249,30 +250,28 @@ impl Consumers {
 
     /// Handles a purge of all messages before `first`.
     pub(crate) fn on_purged(&mut self, first: u64) {
+        self.list.iter_unsaved_mut().for_each(|consumer| consumer.tally.on_removed_before(first));
         self.skip_purged(|_| Some(first));
     }
 
-    /// Moves consumers past a purge by subject, after the messages were removed one by one. Format 1 leaves them.
-    pub(crate) fn on_subject_purged<B: BlockStorage>(&mut self, purged: &[u8], store: &mut Store<B>, format: Format) {
-        if format < Format::V2 {
-            return;
-        }
-        let totals = store.totals();
-        let first_match = store.next(&mut Filter::new([purged]), 0).unwrap_or(totals.last_seq + 1);
+    /// Moves consumers past a purge by subject, after the messages were removed one by one. `first_match` is the first
+    /// message that the purge has kept, or else the next sequence.
+    pub(crate) fn on_subject_purged(&mut self, purged: &[u8], first_match: u64, first_seq: u64) {
         self.skip_purged(|consumer| {
             let filter = &consumer.filter;
             if !filter.is_all() && filter.subjects().iter().all(|own| subject::covers(purged, own)) {
                 // Messages delivered under an earlier filter stay pending.
                 return Some(consumer.position.unacknowledged().fold(first_match, u64::min));
             }
-            filter.matches(purged).then_some(totals.first_seq)
+            filter.matches(purged).then_some(first_seq)
         });
     }
 
     /// Moves the consumers that match a literal subject past the messages that its rollup has removed.
     pub(crate) fn on_rolled_up<B: BlockStorage>(&mut self, subject: &[u8], store: &Store<B>) {
         let totals = store.totals();
-        let first_match = store.subject_by_name(subject).map_or(totals.last_seq + 1, |subject| subject.first);
+        let first_match = store.subject_by_name(subject).and_then(|subject| store.first_of(subject.id));
+        let first_match = first_match.unwrap_or(totals.last_seq + 1);
         self.for_each_matching(subject, |consumer| {
             let first_kept = match consumer.filter.subjects() {
                 [only] if **only == *subject => consumer.position.unacknowledged().fold(first_match, u64::min),
@@ -308,10 +307,32 @@ impl Consumers {
         is_needed || refiltered.any(|consumer| consumer.position.is_unacknowledged(seq) && consumer.position.needs(seq))
     }
 
+    /// Returns a sequence from which some consumer needs every message on `subject`. It is the lowest such sequence, or
+    /// any up to `low_enough`.
+    pub(crate) fn all_needed_from(&self, subject: &[u8], low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
+        let mut lowest = u64::MAX;
+        let mut visit = |list: &NumberList| {
+            for consumer in list.as_slice().iter().filter_map(|&number| self.list.get(number)) {
+                if lowest <= low_enough {
+                    break;
+                }
+                store.add_work(1);
+                lowest = lowest.min(consumer.position.unread_from());
+            }
+        };
+        visit(&self.unfiltered);
+        self.filters
+            .for_each_match(subject, &mut |list| self.lists.get(list as usize).into_iter().for_each(&mut visit));
+        lowest
+    }
+
     /// After a restart: finds the consumers with unacknowledged messages outside their filter. A checkpoint does not say
     /// whether a filter has just changed, so the later deliveries of its messages are checked too.
     pub(crate) fn find_refiltered<B: BlockStorage>(&mut self, store: &Store<B>) {
-        self.list.iter_unsaved_mut().for_each(|consumer| consumer.earlier_filter_until = store.totals().last_seq);
+        let last_seq = store.totals().last_seq;
+        for consumer in self.list.iter_unsaved_mut() {
+            (consumer.earlier_filter_until, consumer.tally) = (last_seq, Tally::none_from(last_seq + 1));
+        }
         let refiltered = self.list.iter().filter(|consumer| is_refiltered(consumer, store));
         self.refiltered = refiltered.map(|consumer| consumer.number).collect();
     }
@@ -377,23 +398,21 @@ impl Consumers {
         }
     }
 
-    /// Lets each ready consumer deliver up to its byte budget.
+    /// Lets the ready consumers deliver in turn, each up to its byte budget, until the step ends.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        if self.ready.is_empty() {
-            return;
-        }
-        let mut ready = std::mem::take(&mut self.ready);
-        for number in ready.drain(..) {
+        let (mut served, count) = (0, self.ready.len());
+        while served < count && !ctx.store.has_done(ctx.step) {
+            let number = self.ready[served];
+            served += 1;
             let Some(consumer) = self.list.get_mut(number) else { continue };
             consumer.leader.queued = consumer.deliver(ctx);
+            ctx.store.add_work(MESSAGE_WORK);
             if consumer.leader.queued {
                 self.ready.push(number);
             }
             self.schedule(number);
         }
-        if self.ready.is_empty() {
-            self.ready = ready;
-        }
+        self.ready.drain(..served);
     }
 
     /// Returns whether any consumer is ready to deliver.
@@ -415,9 +434,9 @@ impl Consumers {
         self.timers.peek().map_or(NEVER, |Reverse((due_ns, _))| *due_ns)
     }
 
-    /// Runs the timers that are due.
+    /// Runs the timers that are due, until the step ends.
     pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        while self.due_ns() <= ctx.now_ns {
+        while self.due_ns() <= ctx.now_ns && !ctx.store.has_done(ctx.step) {
             let Some(Reverse((due_ns, number))) = self.timers.pop() else { return };
             let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.leader.scheduled_ns != due_ns {
@@ -425,6 +444,7 @@ impl Consumers {
             }
             consumer.leader.scheduled_ns = NEVER;
             consumer.tick(ctx);
+            ctx.store.add_work(MESSAGE_WORK);
             self.wake(number); // `deliver` reschedules it
         }
     }

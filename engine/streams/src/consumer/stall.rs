@@ -1,7 +1,7 @@
 //! Finds out since when a consumer has made no progress. It costs nothing until a report asks.
 
 use super::{AckPolicy, Consumer};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Step, Store};
 
 /// A consumer is stalled if its oldest message has waited for this long, and for two ack waits.
 const STALL_NS: i64 = 60_000_000_000;
@@ -25,8 +25,16 @@ impl Oldest {
 
 impl Consumer {
     /// Returns since when the oldest undelivered or unacknowledged message has waited, if that is too long.
-    pub(crate) fn stalled_since_ns<B: BlockStorage>(&mut self, store: &mut Store<B>, now_ns: i64) -> Option<i64> {
-        if self.is_paused(now_ns) || self.config.direct || self.config.is_durable_sourcing() || self.is_counting(store)
+    pub(crate) fn stalled_since_ns<B: BlockStorage>(
+        &mut self,
+        store: &mut Store<B>,
+        step: Step,
+        now_ns: i64,
+    ) -> Option<i64> {
+        if self.is_paused(now_ns)
+            || self.config.direct
+            || self.config.is_durable_sourcing()
+            || self.is_counting(store, step)
         {
             return None;
         }
@@ -35,7 +43,7 @@ impl Consumer {
             Some(seq) => seq,
             None if self.num_pending(store) == 0 => return None,
             None if self.is_ordered() => self.position.next_undelivered(0, &mut self.filter, store)?,
-            None => self.position.next(&mut self.filter, store).ok()??,
+            None => self.position.next(&mut self.filter, store, step).ok()??,
         };
         let leader = &mut self.leader;
         if leader.oldest.seq != seq {

@@ -48,14 +48,15 @@ impl Position {
 
     /// Limits the existing messages to the last of each subject, and returns the first of those.
     fn select_last_per_subject<B: BlockStorage>(&mut self, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
-        self.initial_seqs = store.last_per_subject(filter, u64::MAX);
+        self.initial_seqs = store.last_per_subject(filter, u64::MAX, usize::MAX);
         self.initial_until = store.totals().last_seq;
         self.initial_seqs.first().copied()
     }
 }
 
 fn last_match<B: BlockStorage>(filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
-    store.last_per_subject(filter, u64::MAX).last().copied()
+    let all = filter.is_all().then_some(b">".as_slice());
+    filter.subjects().iter().map(AsRef::as_ref).chain(all).filter_map(|one| store.last_matching(one)).max()
 }
 
 fn seq_at_start_time<B: BlockStorage>(config: &ConsumerConfig, store: &mut Store<B>) -> u64 {

@@ -153,7 +153,7 @@ impl Consumer {
 
     /// Reports a consumer that has messages and an eligible receiver but is not delivering.
     fn detect_stall<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none() && !self.is_counting(ctx.store);
+        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none() && !self.is_counting(ctx.store, ctx.step);
         if !is_unblocked || (self.leader.redeliveries.is_empty() && self.num_pending(ctx.store) == 0) {
             self.leader.stuck_since_ns = 0;
         } else if self.leader.stuck_since_ns == 0 {

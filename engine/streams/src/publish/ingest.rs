@@ -60,8 +60,22 @@ impl Ingest {
         self.store_admitted(message, &headers, &directives, contents, ctx);
     }
 
-    /// Stores a message that was admitted.
+    /// Stores a message that was admitted, and does its rollup.
     pub(super) fn store_admitted(
+        &mut self,
+        inbound: &InboundMessage<'_>,
+        publish_headers: &PublishHeaders<'_>,
+        directives: &StoreDirectives,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> u64 {
+        let seq = self.store_and_queue_rollup(inbound, publish_headers, directives, contents, ctx);
+        contents.finish_removals(ctx);
+        seq
+    }
+
+    /// Like `store_admitted`, for the last message of a step. The caller must continue the removals.
+    pub(super) fn store_and_queue_rollup(
         &mut self,
         inbound: &InboundMessage<'_>,
         publish_headers: &PublishHeaders<'_>,
@@ -90,6 +104,7 @@ impl Ingest {
             roll_up(rollup, inbound.subject, seq, contents, ctx);
         }
         if publish_headers.schedules {
+            contents.finish_removals(ctx);
             let schedule = ScheduleHeaders::parse(inbound.headers);
             // The index has not seen a message that interest retention discarded.
             contents.schedules_mut().0.advance(seq, &schedule);
@@ -197,13 +212,13 @@ impl Ingest {
     }
 }
 
-/// Removes the messages that message `seq` supersedes.
+/// Queues the removal of the messages that message `seq` supersedes.
 fn roll_up(
     rollup: Rollup,
     subject: &[u8],
     seq: u64,
     contents: &mut Contents<impl BlockStorage>,
-    ctx: &mut StreamContext<'_>,
+    ctx: &StreamContext<'_>,
 ) {
     let keep = u64::from(ctx.format == Format::V1 || contents.store().contains(seq));
     match rollup {
@@ -211,9 +226,7 @@ fn roll_up(
         Rollup::Subject if has_wildcard(subject) => {
             contents.purge(&String::from_utf8_lossy(subject), 0, keep, ctx);
         }
-        Rollup::Subject => contents.roll_up_subject(subject, keep, ctx),
-        Rollup::All => {
-            contents.remove_before(seq);
-        }
+        Rollup::Subject => contents.roll_up_subject(subject, keep),
+        Rollup::All => contents.remove_before(seq),
     }
 }

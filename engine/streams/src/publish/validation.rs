@@ -121,7 +121,6 @@ pub(crate) fn check_discard_new(
     let totals = store.totals();
     let per_subject = config.max_msgs_per_subject;
     let oldest = store.subject_by_name(subject).filter(|s| per_subject > 0 && s.count as i64 >= per_subject);
-    let oldest = oldest.map(|subject| subject.first);
     if oldest.is_some() && config.discard_new_per_subject && !rolls_up {
         return full("messages per subject");
     }
@@ -130,7 +129,7 @@ pub(crate) fn check_discard_new(
     }
     if config.max_bytes > 0
         && (totals.bytes + staged.bytes + size) as i64 > config.max_bytes
-        && oldest.and_then(|seq| store.size_of(seq)).is_none_or(|replaced| replaced < size)
+        && oldest.and_then(|subject| store.size_of(store.first_of(subject.id)?)).is_none_or(|replaced| replaced < size)
     {
         return full("bytes");
     }

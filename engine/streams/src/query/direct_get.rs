@@ -154,7 +154,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             (None, seq) => seq,
         };
         let filter = Filter::new(request.multi_last.iter().map(String::as_bytes));
-        let mut found = self.store.last_per_subject(&filter, up_to);
+        let mut found = self.store.last_per_subject(&filter, up_to, SUBJECTS_MAX);
         if found.len() > SUBJECTS_MAX {
             return Err("413 Too Many Results".into());
         }

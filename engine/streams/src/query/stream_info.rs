@@ -2,7 +2,7 @@
 
 use crate::api::{InfoRequest, LostMessages, StreamState, StreamView};
 use crate::encoding::times::format_time;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Store};
 
 /// Maximum subjects per page of stream info.
 const SUBJECTS_MAX: usize = 100_000;
@@ -37,14 +37,16 @@ pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRe
     }
     let mut view = StreamView { state, ..StreamView::default() };
     if !request.subjects_filter.is_empty() {
-        let filter = Filter::new([request.subjects_filter.as_bytes()]);
-        let matching = store.subjects().filter(|subject| filter.matches(subject.name()));
-        let mut found: Vec<_> = matching.map(|subject| (subject.name(), subject.count)).collect();
-        found.sort_unstable();
-        (view.total, view.offset) = (found.len(), request.offset.min(found.len()));
-        view.limit = if found.is_empty() { 0 } else { SUBJECTS_MAX };
-        let page = found.into_iter().skip(view.offset).take(SUBJECTS_MAX);
-        view.state.subjects = page.map(|(name, count)| (String::from_utf8_lossy(name).into(), count)).collect();
+        let mut page = Vec::new();
+        for subject in store.subjects_matching(request.subjects_filter.as_bytes()) {
+            if view.total >= request.offset && view.total - request.offset < SUBJECTS_MAX {
+                page.push((String::from_utf8_lossy(subject.name()).into(), subject.count));
+            }
+            view.total += 1;
+        }
+        view.offset = request.offset.min(view.total);
+        view.limit = if view.total == 0 { 0 } else { SUBJECTS_MAX };
+        view.state.subjects = page.into_iter().collect();
     }
     view
 }

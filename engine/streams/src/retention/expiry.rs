@@ -1,18 +1,21 @@
 //! Finds the messages that have outlived their TTL or the stream's `max_age`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::Halt;
 use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
 use crate::formats::Format;
-use crate::store::{BlockStorage, Store, Unreadable};
+use crate::store::{BlockStorage, Step, Store, Unfinished, Unreadable, MESSAGE_WORK};
 
 /// TTL deadlines and the position of the `max_age` scan.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     /// Expiry time and sequence of each message with a TTL.
     ttl_deadlines: BTreeSet<(i64, u64)>,
+    /// The same by sequence, so that a deadline goes with its message.
+    deadline_by_seq: BTreeMap<u64, i64>,
     /// Messages up to this sequence never expire, so the `max_age` scan skips them.
     age_exempt_until: u64,
     /// Cached sequence and timestamp of the oldest message.
@@ -33,33 +36,54 @@ struct AfterStep {
 impl Expiry {
     pub(super) fn add_deadline(&mut self, deadline_ns: i64, seq: u64) {
         self.ttl_deadlines.insert((deadline_ns, seq));
+        self.deadline_by_seq.insert(seq, deadline_ns);
+    }
+
+    #[inline]
+    pub(super) fn on_removed(&mut self, seq: u64) {
+        if let Some(deadline_ns) = self.deadline_by_seq.remove(&seq) {
+            self.ttl_deadlines.remove(&(deadline_ns, seq));
+        }
+    }
+
+    /// Drops the deadlines of the messages before `first`.
+    pub(super) fn on_purged(
+        &mut self,
+        first: u64,
+        store: &Store<impl BlockStorage>,
+        step: Step,
+    ) -> Result<(), Unfinished> {
+        while let Some((&seq, _)) = self.deadline_by_seq.range(..first).next() {
+            store.check_step(step)?;
+            store.add_work(MESSAGE_WORK);
+            self.on_removed(seq);
+        }
+        Ok(())
     }
 
     pub(super) fn has_deadline(&self, deadline_ns: i64, seq: u64) -> bool {
         self.ttl_deadlines.contains(&(deadline_ns, seq))
     }
 
-    /// Returns the next sequence whose TTL has passed. It stays the next until `pop_deadline`.
+    /// Returns the next sequence whose TTL has passed. It stays the next until `on_removed`.
     #[inline]
     pub(super) fn next_past_deadline(&self, now_ns: i64) -> Option<u64> {
         self.ttl_deadlines.first().filter(|(deadline_ns, _)| *deadline_ns <= now_ns).map(|(_, seq)| *seq)
-    }
-
-    pub(super) fn pop_deadline(&mut self) {
-        self.ttl_deadlines.pop_first();
     }
 
     /// Returns the next message that has reached `max_age`. The caller must remove it.
     pub(super) fn next_too_old(
         &mut self,
         store: &mut Store<impl BlockStorage>,
+        step: Step,
         ctx: &StreamContext<'_>,
-    ) -> Result<Option<u64>, Unreadable> {
+    ) -> Result<Option<u64>, Halt> {
         let (config, now_ns) = (ctx.config, ctx.time_ns);
-        while let Some((seq, time_ns)) = self.oldest(store, config)? {
+        while let Some((seq, time_ns)) = store.check_step(step).map(|()| self.oldest(store, config))?? {
             if time_ns.saturating_add(config.max_age) > now_ns {
                 break;
             }
+            store.add_work(MESSAGE_WORK / 2);
             if !(config.allow_msg_ttl && never_expires(store, seq, ctx.format)?) {
                 return Ok(Some(seq));
             }
@@ -145,9 +169,13 @@ impl Expiry {
         }
     }
 
-    pub(crate) fn restore_deadlines(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    /// Releases up to 1.0 kept the deadlines of removed messages.
+    pub(super) fn restore_deadlines(&mut self, rest: &mut Reader<'_>, store: &Store<impl BlockStorage>) -> Option<()> {
         for _ in 0..rest.u64()? {
-            self.ttl_deadlines.insert((rest.i64()?, rest.u64()?));
+            let (deadline_ns, seq) = (rest.i64()?, rest.u64()?);
+            if store.contains(seq) {
+                self.add_deadline(deadline_ns, seq);
+            }
         }
         Some(())
     }

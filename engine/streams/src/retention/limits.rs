@@ -1,12 +1,13 @@
 //! Removal by count, size and age.
 
-use super::{Contents, Loading, DELETED};
+use super::removals::Removal;
+use super::{Contents, Halt, Loading, DELETED};
 use crate::api::{Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Unreadable};
+use crate::store::{BlockStorage, Step, Unfinished, Unreadable, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.
@@ -17,79 +18,82 @@ impl<B: BlockStorage> Contents<B> {
             self.trim_subject(subject, per_subject as u64, ctx);
         }
         if ctx.config.discard == Discard::Old {
-            self.enforce_totals(ctx);
+            // The size of one message bounds what it displaces.
+            let _finished = self.enforce_totals(Step::UNLIMITED, ctx);
         }
     }
 
-    /// Enforces the count and size limits after a configuration update. `discard: new` keeps what exceeds the totals.
-    pub(crate) fn reconfigure(&mut self, ctx: &mut StreamContext<'_>) {
+    /// Queues what the count and size limits remove after an update. `discard: new` keeps what exceeds the totals.
+    pub(crate) fn reconfigure(&mut self, config: &StreamConfig) {
         self.expiry.restart_age_scan();
-        self.enforce_per_subject(ctx);
-        if ctx.config.discard == Discard::Old {
-            self.enforce_totals(ctx);
+        if config.max_msgs_per_subject > 0 {
+            self.removals.push_back(Removal::OverSubjectLimit(Default::default()));
+        }
+        if config.discard == Discard::Old {
+            self.removals.push_back(Removal::OverTotals);
         }
     }
 
-    fn enforce_totals(&mut self, ctx: &mut StreamContext<'_>) {
+    #[inline]
+    pub(super) fn enforce_totals(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
         let (messages_max, bytes_max) = (ctx.config.max_msgs, ctx.config.max_bytes);
         if messages_max <= 0 && bytes_max <= 0 {
-            return;
+            return Ok(());
         }
         loop {
             let totals = self.store.totals();
             let fits = (messages_max <= 0 || totals.messages as i64 <= messages_max)
                 && (bytes_max <= 0 || totals.bytes as i64 <= bytes_max);
             if fits || !self.remove(totals.first_seq, DELETED, ctx) {
-                return;
+                return Ok(());
             }
+            self.store.check_step(step)?;
         }
     }
 
-    /// Enforces `max_msgs_per_subject` on all subjects, after a configuration update.
-    fn enforce_per_subject(&mut self, ctx: &mut StreamContext<'_>) {
-        let limit = ctx.config.max_msgs_per_subject;
-        if limit < 1 {
-            return;
-        }
-        // The order of the subjects differs between replicas, and the order of removals can move an ack floor.
-        let over = self.store.subjects().filter(|subject| subject.count as i64 > limit);
-        let mut over: Vec<_> = over.map(|subject| (subject.first, subject.name().to_vec())).collect();
-        over.sort_unstable_by_key(|(first, _)| *first);
-        over.iter().for_each(|(_, subject)| self.trim_subject(subject, limit as u64, ctx));
-    }
-
-    /// Removes all but the newest `count` messages of a subject.
+    /// Removes all but the newest `count` messages of a subject, after the queued removals.
+    #[inline]
     pub(crate) fn trim_subject(&mut self, subject: &[u8], count: u64, ctx: &mut StreamContext<'_>) {
-        while let Some(first) = self.store.subject_by_name(subject).filter(|s| s.count > count).map(|s| s.first) {
-            if !self.remove(first, DELETED, ctx) {
-                return;
-            }
-        }
+        self.finish_removals(ctx);
+        let _finished = self.trim_subject_in_steps(subject, count, Step::UNLIMITED, ctx);
     }
 
-    /// Applies a rollup to a literal subject. As after a purge, consumers move past the removed messages.
-    pub(crate) fn roll_up_subject(&mut self, subject: &[u8], keep: u64, ctx: &mut StreamContext<'_>) {
-        self.trim_subject(subject, keep, ctx);
-        if ctx.format >= Format::V2 {
-            self.consumers.on_rolled_up(subject, &self.store);
+    #[inline]
+    pub(super) fn trim_subject_in_steps(
+        &mut self,
+        subject: &[u8],
+        count: u64,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
+        let Some(found) = self.store.subject_by_name(subject) else { return Ok(()) };
+        let (id, excess) = (found.id, found.count.saturating_sub(count));
+        for _ in 0..excess {
+            self.store.check_step(step)?;
+            if !self.store.first_of(id).is_some_and(|first| self.remove(first, DELETED, ctx)) {
+                break;
+            }
         }
+        Ok(())
     }
 
     /// Removes the messages whose TTL or `max_age` has passed. After an error, another call continues.
     pub(crate) fn expire(
         &mut self,
+        step: Step,
         ctx: &mut StreamContext<'_>,
         mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), Halt> {
         if self.is_expiry_suspended(ctx.config) {
             return Ok(());
         }
         while let Some(seq) = self.expiry.next_past_deadline(ctx.time_ns) {
+            self.store.check_step(step)?;
             let marked = self.subject_to_mark(seq, ctx)?;
-            self.expiry.pop_deadline();
+            self.expiry.on_removed(seq);
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
-        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx)? {
+        while let Some(seq) = self.expiry.next_too_old(&mut self.store, step, ctx)? {
             let marked = self.subject_to_mark(seq, ctx)?;
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
@@ -125,6 +129,7 @@ impl<B: BlockStorage> Contents<B> {
         mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
     ) {
         let marker_ttl = ctx.marker_ttl_ns();
+        self.store.add_work(if marked.is_some() { 4 * MESSAGE_WORK } else { 0 });
         self.remove(seq, DELETED, ctx);
         if let Some(subject) = marked {
             let ttl = format_duration(marker_ttl);

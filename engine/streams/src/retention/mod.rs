@@ -5,8 +5,12 @@ mod holds;
 mod limits;
 mod loading;
 mod policy;
+mod removals;
+
+use std::collections::VecDeque;
 
 pub(crate) use loading::Loading;
+pub(crate) use removals::Halt;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{StreamContext, StreamSetup};
@@ -14,11 +18,11 @@ use crate::consumer::{Consumer, ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
-use crate::formats::Format;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, Filter, StorageError, Store, SubjectId, Unreadable};
+use crate::store::{BlockStorage, StorageError, Store, SubjectId, Unreadable, STEP_WORK};
 use expiry::Expiry;
 use holds::Holds;
+use removals::Removal;
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.
 #[derive(Debug)]
@@ -36,6 +40,9 @@ pub(crate) struct Contents<B: BlockStorage> {
     has_erased: bool,
     /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
+    removals: VecDeque<Removal>,
+    /// The work of one step of the consumers.
+    step_work: u64,
 }
 
 const DELETED: &str = "Unacknowledged message was deleted";
@@ -54,6 +61,8 @@ impl<B: BlockStorage> Contents<B> {
             was_purged: false,
             loading: Loading::Idle,
             released: Vec::new(),
+            removals: VecDeque::new(),
+            step_work: STEP_WORK,
         }
     }
 
@@ -141,16 +150,17 @@ impl<B: BlockStorage> Contents<B> {
         self.store.message_size(message.subject.len(), message.headers.len(), message.payload.len())
     }
 
-    /// Borrows the consumers together with what they need to deliver.
+    /// Borrows the consumers together with what they need to deliver, for one step.
     pub(crate) fn consumer_context<'a>(
         &'a mut self,
         now_ns: i64,
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
-        let Self { store, consumers, recent_deliveries, .. } = self;
+        let Self { store, consumers, recent_deliveries, step_work, .. } = self;
         (
             consumers,
             ConsumerContext {
+                step: store.begin_step(*step_work),
                 store,
                 out: ctx.out,
                 setup: ctx.setup,
@@ -160,6 +170,14 @@ impl<B: BlockStorage> Contents<B> {
                 format: ctx.format,
             },
         )
+    }
+
+    pub(crate) fn set_step_work(&mut self, work: u64) {
+        self.step_work = work;
+    }
+
+    pub(crate) fn restore_deadlines(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        self.expiry.restore_deadlines(rest, &self.store)
     }
 
     pub(crate) fn restore_consumers(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {
@@ -234,12 +252,14 @@ impl<B: BlockStorage> Contents<B> {
 
     fn notify_removed(&mut self, seq: u64, id: SubjectId, reason: &str, ctx: &mut StreamContext<'_>) {
         self.schedules.on_removed(seq);
+        self.expiry.on_removed(seq);
         if self.consumers.len() == 0 {
             return;
         }
         let Some(subject) = self.store.subject(id) else { return };
         let is_leader = ctx.is_leader;
         self.consumers.for_each_affected(seq, subject.name(), |consumer| {
+            self.store.add_work(2);
             if let Some((consumer_seq, deliveries)) =
                 consumer.on_removed(seq).filter(|_| is_leader && reason != NO_ADVISORY)
             {
@@ -252,66 +272,5 @@ impl<B: BlockStorage> Contents<B> {
                 });
             }
         });
-    }
-
-    /// Removes all messages before `seq` and returns their count.
-    pub(crate) fn remove_before(&mut self, seq: u64) -> u64 {
-        let before = self.store.totals().messages;
-        if seq > self.store.totals().last_seq {
-            self.store.clear();
-            self.store.skip_to(seq - 1);
-        }
-        while self.store.totals().messages > 0 && self.store.totals().first_seq < seq {
-            if self.store.remove(self.store.totals().first_seq).is_none() {
-                break;
-            }
-        }
-        let first = self.store.totals().first_seq;
-        self.schedules.on_purged(first);
-        self.consumers.on_purged(first);
-        before - self.store.totals().messages
-    }
-
-    /// Purges messages matching `filter`, optionally only those before `seq` or all but the newest `keep`. Returns the
-    /// count.
-    pub(crate) fn purge(&mut self, filter: &str, seq: u64, keep: u64, ctx: &mut StreamContext<'_>) -> u64 {
-        let totals = self.store.totals();
-        if filter.is_empty() || filter == ">" {
-            self.was_purged |= (seq, keep) == (0, 0) && ctx.config.num_replicas <= 1;
-            let first_kept = match (seq, keep) {
-                (0, 0) => totals.last_seq + 1,
-                (0, keep) => match totals.messages.checked_sub(keep) {
-                    Some(0) | None if ctx.format == Format::V1 => return 0,
-                    Some(0) | None => {
-                        self.consumers.on_purged(totals.first_seq);
-                        return 0;
-                    }
-                    Some(before) => self.nth_from_start(before),
-                },
-                (seq, _) => seq,
-            };
-            return self.remove_before(first_kept);
-        }
-        let mut matcher = Filter::new([filter.as_bytes()]);
-        let mut found = Vec::new();
-        let mut next = self.store.next(&mut matcher, 0);
-        while let Some(at) = next.filter(|&at| seq == 0 || at < seq) {
-            found.push(at);
-            next = self.store.next(&mut matcher, at + 1);
-        }
-        found.truncate(found.len().saturating_sub(keep as usize));
-        let reason = if found.len() == 1 { DELETED } else { NO_ADVISORY };
-        let purged = found.into_iter().filter(|&seq| self.remove(seq, reason, ctx)).count() as u64;
-        self.consumers.on_subject_purged(filter.as_bytes(), &mut self.store, ctx.format);
-        purged
-    }
-
-    /// Returns the sequence that has `before` live messages before it.
-    fn nth_from_start(&self, before: u64) -> u64 {
-        let mut seq = self.store.totals().first_seq;
-        for _ in 0..before {
-            seq = self.store.next_from(seq + 1).unwrap_or(seq + 1);
-        }
-        seq
     }
 }

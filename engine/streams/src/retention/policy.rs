@@ -9,12 +9,33 @@
 //! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
 //! after `max_deliver` or a filter change. With `ack_policy: none`, delivery counts as the ack.
 
+use std::ops::Range;
+
+use super::removals::Removal;
 use super::Contents;
 use crate::api::{Retention, StreamContext};
 use crate::consumer::AckRecord;
 use crate::encoding::binary::Reader;
 use crate::formats::Format;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Step, SubjectId, Unfinished};
+
+/// Up to this many consumed messages are released at once, which needs no allocation.
+const RELEASED_AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 256 };
+/// Checking whether a consumer needs a message or a subject.
+const CHECK_WORK: u64 = 8;
+
+/// The messages that are still to be checked for removal.
+#[derive(Debug)]
+pub(super) enum Release {
+    Consumed(std::vec::IntoIter<u64>),
+    /// The subjects from `next_id` on may extend `seqs`, the range in which a message may have lost its last consumer.
+    Subjects {
+        from: u64,
+        next_id: SubjectId,
+        seqs: Range<u64>,
+    },
+    Range(Range<u64>),
+}
 
 /// Why a message is checked for removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,17 +75,60 @@ impl<B: BlockStorage> Contents<B> {
         self.release(seq, ReleaseCause::Consumed, ctx);
     }
 
-    /// Rechecks all messages starting at `from`, after consumers have changed.
-    pub(crate) fn release_from(&mut self, from: u64, ctx: &mut StreamContext<'_>) {
-        let mut next = self.store.next_from(from).filter(|_| ctx.config.retention == Retention::Interest);
-        while let Some(seq) = next {
-            self.release(seq, ReleaseCause::ConsumersChanged, ctx);
-            next = self.store.next_from(seq + 1);
+    /// Queues a check of all messages starting at `from`, after consumers have changed.
+    pub(crate) fn release_from(&mut self, from: u64, ctx: &StreamContext<'_>) {
+        let totals = self.store.totals();
+        let seqs = from.max(totals.first_seq)..totals.last_seq + 1;
+        if ctx.config.retention != Retention::Interest || seqs.is_empty() {
+            return;
+        }
+        let release = match (self.store.subjects_len() as u64) < (seqs.end - seqs.start).min(totals.messages) / 2 {
+            true => Release::Subjects { from: seqs.start, next_id: 0, seqs: 0..0 },
+            false => Release::Range(seqs),
+        };
+        self.removals.push_back(Removal::Released(release));
+    }
+
+    pub(super) fn continue_release(
+        &mut self,
+        release: &mut Release,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
+        loop {
+            self.store.check_step(step)?;
+            self.store.add_work(CHECK_WORK);
+            match release {
+                Release::Consumed(seqs) => {
+                    let Some(seq) = seqs.next() else { return Ok(()) };
+                    self.release(seq, ReleaseCause::Consumed, ctx);
+                }
+                Release::Subjects { from, next_id, seqs } => {
+                    let Some(subject) = self.store.subjects_from(*next_id).next() else {
+                        *release = Release::Range(seqs.clone());
+                        continue;
+                    };
+                    *next_id += 1;
+                    let start = subject.from.max(*from);
+                    if subject.count > 0 && start <= subject.last {
+                        let end =
+                            self.consumers.all_needed_from(subject.name(), start, &self.store).min(subject.last + 1);
+                        *seqs = cover(seqs.clone(), start..end);
+                    }
+                }
+                Release::Range(seqs) => {
+                    let Some(seq) = self.store.next_from(seqs.start).filter(|&seq| seq < seqs.end) else {
+                        return Ok(());
+                    };
+                    self.release(seq, ReleaseCause::ConsumersChanged, ctx);
+                    seqs.start = seq + 1;
+                }
+            }
         }
     }
 
     /// Rechecks the messages that a deleted consumer needed. Deleting an interest stream's last one counts as a purge.
-    pub(crate) fn on_consumer_deleted(&mut self, first_needed: u64, ctx: &mut StreamContext<'_>) {
+    pub(crate) fn on_consumer_deleted(&mut self, first_needed: u64, ctx: &StreamContext<'_>) {
         self.release_from(first_needed, ctx);
         self.was_purged |= ctx.config.retention == Retention::Interest && self.consumers.len() == 0;
     }
@@ -105,7 +169,19 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     fn release_all(&mut self, mut released: Vec<u64>, ctx: &mut StreamContext<'_>) {
+        if released.len() > RELEASED_AT_ONCE_MAX {
+            return self.removals.push_back(Removal::Released(Release::Consumed(released.into_iter())));
+        }
         released.drain(..).for_each(|seq| self.release(seq, ReleaseCause::Consumed, ctx));
         self.released = released;
+    }
+}
+
+/// Returns the shortest range that includes both.
+fn cover(one: Range<u64>, other: Range<u64>) -> Range<u64> {
+    match (one.is_empty(), other.is_empty()) {
+        (true, _) => other,
+        (_, true) => one,
+        _ => one.start.min(other.start)..one.end.max(other.end),
     }
 }

@@ -129,9 +129,10 @@ fn purge_replaced(
             contents.purge(&String::from_utf8_lossy(message.subject), seq, 0, ctx);
         } else {
             let is_stored = contents.store().contains(seq);
-            contents.roll_up_subject(message.subject, u64::from(is_stored), ctx);
+            contents.roll_up_subject(message.subject, u64::from(is_stored));
         }
     }
+    contents.finish_removals(ctx);
     if find_header(message.headers, "Nats-Schedule-Next") == Some(b"purge") {
         if let Some(scheduler) = find_header(message.headers, "Nats-Scheduler") {
             contents.trim_subject(scheduler, 0, ctx);

@@ -29,7 +29,9 @@ const IN_FILE_WITH_GAPS: u8 = 1;
 const INLINE: u8 = 2;
 const INLINE_SPARSE: u8 = 3;
 /// The first byte of the summaries. That of the lost messages is 1, and that of the erasures 3.
-const SUMMARIES: u8 = 2;
+const SUMMARIES: u8 = 4;
+/// Releases up to 1.0 wrote these, in which each subject's first sequence is exact. They ignore the others.
+const EXACT_SUMMARIES: u8 = 2;
 /// With fewer slots in index files per subject, reading the indexes costs little more than reading the subjects.
 const SUMMARIZED_SLOTS_PER_SUBJECT_MIN: usize = 8;
 
@@ -74,7 +76,7 @@ impl<B: BlockStorage> Store<B> {
         store.erasures.restore(&mut rest, store.checkpoints).ok_or_else(|| corrupt("the state file is truncated"))?;
         // Indexes that fit in the cache are loaded now, which also links their messages.
         let is_lazy = !options.keeps_indexes && !store.cache.has_room(store.slots_in_files() * SLOT_BYTES);
-        if is_lazy && rest.u8() == Some(SUMMARIES) {
+        if is_lazy && matches!(rest.u8(), Some(SUMMARIES | EXACT_SUMMARIES)) {
             store.restore_summaries(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
         } else {
             store.recount()?;
@@ -90,7 +92,7 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn encode_state(&mut self, extra: Pieces) -> Pieces {
         let mut image = Pieces::from(MAGIC);
         image.open().extend_from_slice(&self.checkpoints.to_le_bytes());
-        let entry_bytes = self.save(image.open());
+        let entry_bytes = self.save(&mut image);
         Writer(image.open()).u32(extra.bytes() as u32);
         image.append(extra);
         self.lost.save(image.open());
@@ -113,21 +115,17 @@ impl<B: BlockStorage> Store<B> {
 
     /// Estimates the bytes that a checkpoint writes.
     pub fn checkpoint_bytes(&self) -> u64 {
-        (self.subjects.as_slice().len() * 32 + self.block_list_bytes + SLOTS_MAX) as u64
+        (self.subjects.saved_bytes().max(self.subjects.entries().len() * 32) + self.block_list_bytes + SLOTS_MAX) as u64
     }
 
     /// Returns the size of the entries of all blocks but the last.
-    fn save(&self, out: &mut Vec<u8>) -> usize {
+    fn save(&mut self, image: &mut Pieces) -> usize {
         let Totals { messages, bytes, first_seq, last_seq, last_time_ns } = self.totals;
         for number in [messages, bytes, first_seq, last_seq, last_time_ns as u64, self.next_block] {
-            out.extend_from_slice(&number.to_le_bytes());
+            image.open().extend_from_slice(&number.to_le_bytes());
         }
-        out.extend_from_slice(&(self.subjects.as_slice().len() as u32).to_le_bytes());
-        for subject in self.subjects.as_slice() {
-            let name = if subject.count > 0 { subject.name() } else { &[] };
-            out.extend_from_slice(&(name.len() as u16).to_le_bytes());
-            out.extend_from_slice(name);
-        }
+        self.subjects.save(image);
+        let out = image.open();
         out.extend_from_slice(&(self.segments.len() as u32).to_le_bytes());
         let (start, mut entry_bytes) = (out.len(), 0);
         for segment in &self.segments {
@@ -145,13 +143,13 @@ impl<B: BlockStorage> Store<B> {
 
     fn save_summaries(&self, out: &mut Writer<'_>) {
         let with_files = self.segments.iter().filter(|segment| segment.has_file());
-        let is_useful = self.slots_in_files() > self.subjects.as_slice().len() * SUMMARIZED_SLOTS_PER_SUBJECT_MIN;
+        let is_useful = self.slots_in_files() > self.subjects.entries().len() * SUMMARIZED_SLOTS_PER_SUBJECT_MIN;
         if !is_useful || self.options.keeps_indexes || with_files.clone().any(|segment| segment.summary.is_none()) {
             return;
         }
         out.u8(SUMMARIES);
-        for subject in self.subjects.as_slice() {
-            [subject.first, subject.last, subject.count].into_iter().for_each(|number| out.u64(number));
+        for entry in self.subjects.entries() {
+            [entry.first.get(), entry.last, entry.count].into_iter().for_each(|number| out.u64(number));
         }
         for segment in with_files {
             out.u64(segment.live_bytes);
@@ -160,7 +158,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     fn restore_summaries(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        for id in 0..self.subjects.as_slice().len() as u32 {
+        for id in 0..self.subjects.entries().len() as u32 {
             self.subjects.set_totals(id, rest.u64()?, rest.u64()?, rest.u64()?);
         }
         for segment in self.segments.iter_mut().filter(|segment| segment.has_file()) {
@@ -176,13 +174,7 @@ impl<B: BlockStorage> Store<B> {
         let (last_seq, last_time_ns) = (rest.u64()?, rest.u64()? as i64);
         self.totals = Totals { messages, bytes, first_seq, last_seq, last_time_ns };
         (self.checkpointed_seq, self.next_block) = (last_seq, rest.u64()?);
-        let subjects = rest.u32()?;
-        let mut names = Vec::with_capacity(subjects as usize);
-        for _ in 0..subjects {
-            let length = rest.u16()? as usize;
-            names.push(rest.bytes(length)?.into());
-        }
-        self.subjects = Subjects::restore(self.options.seed, names);
+        self.subjects = Subjects::restore(self.options.seed, rest)?;
         for _ in 0..rest.u32()? {
             self.segments.push_back(restore_segment(rest)?);
         }

@@ -203,7 +203,7 @@ impl<B: BlockStorage> Store<B> {
             return Err(cause.clone());
         }
         let Some(id) = self.subjects.find(UNKNOWN_SUBJECT) else { return Ok(()) };
-        let first = self.subjects.get(id).map(|subject| subject.first);
+        let first = self.first_of(id);
         let mut unknown = std::iter::successors(first, |&seq| self.follow_links(id, seq));
         unknown
             .find(|&seq| self.size_of(seq) == Some(0) && !self.damage.is_given_up(seq))

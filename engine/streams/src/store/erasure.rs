@@ -14,7 +14,7 @@ use super::files::{BlockStorage, FileName, StorageError};
 use super::{record, Store, SubjectId};
 use crate::encoding::binary::{Reader, Writer};
 
-/// The first byte of the section in a checkpoint. The lost messages have 1, and the summaries 2.
+/// The first byte of the section in a checkpoint. The lost messages have 1, and the summaries 2 or 4.
 const SECTION: u8 = 3;
 /// A compressed block is written anew, so one checkpoint takes on no more than these.
 const COMPRESSED_BLOCKS_MAX: usize = 4;

@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
 
-use super::stepwise::BlockCounts;
 use super::subjects::SubjectId;
 
 /// Cached match results.
@@ -13,6 +12,64 @@ const NO_MATCH: u8 = 1;
 
 /// Up to this many filter subjects are tried one by one.
 pub(super) const FEW_SUBJECTS: usize = 8;
+
+/// Match results are cached for the IDs below this, which is all of them in a stream with few subjects.
+const CACHED_IDS: usize = 4096;
+/// A search keeps about this many matches for the next ones.
+const FOUND_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+
+/// The result of the last [search](super::search). It stays true, because new messages have higher sequences.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Found {
+    pub(super) searched: Range<u64>,
+    /// All matches among those sequences, in order. Some may have been removed since.
+    matches: Vec<u64>,
+}
+
+impl Found {
+    /// Returns the known matches that come first from `seq` on.
+    #[inline]
+    pub(super) fn from(&self, seq: u64) -> &[u64] {
+        match self.searched.contains(&seq) {
+            true => &self.matches[self.matches.partition_point(|&found| found < seq)..],
+            false => &[],
+        }
+    }
+
+    /// Returns where a search from `seq` continues after the known matches.
+    #[inline]
+    pub(super) fn unsearched_from(&self, seq: u64) -> u64 {
+        if self.searched.contains(&seq) {
+            self.searched.end
+        } else {
+            seq
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.matches.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.matches.len() >= FOUND_MAX
+    }
+
+    pub(super) fn push(&mut self, seq: u64) {
+        self.matches.push(seq);
+    }
+
+    pub(super) fn forget_matches(&mut self) {
+        self.matches.clear();
+    }
+
+    /// Keeps the lowest of `matches`, and returns the first one for which there is no room.
+    pub(super) fn keep_first(&mut self, mut matches: Vec<u64>) -> Option<u64> {
+        let end = (matches.len() > FOUND_MAX).then(|| *matches.select_nth_unstable(FOUND_MAX).1);
+        self.matches.extend(matches.into_iter().take(FOUND_MAX));
+        self.matches.sort_unstable();
+        end
+    }
+}
 
 /// A set of filter subjects, which may contain wildcards.
 #[derive(Debug, Clone, Default)]
@@ -29,9 +86,7 @@ pub struct Filter {
     /// Match results by subject ID, valid for `epoch`.
     cache: Vec<u8>,
     epoch: u64,
-    /// The progress of a [search and of a count](super::stepwise): sequences without a match, and the matches by block.
-    pub(super) searched: Range<u64>,
-    pub(super) block_counts: Option<Box<BlockCounts>>,
+    pub(super) found: Found,
 }
 
 impl Filter {
@@ -112,6 +167,9 @@ impl Filter {
         epoch: u64,
         name: impl FnOnce() -> Option<&'a [u8]>,
     ) -> bool {
+        if id as usize >= CACHED_IDS {
+            return name().is_some_and(|name| self.matches(name));
+        }
         if self.epoch != epoch {
             self.clear_cache();
             self.epoch = epoch;
@@ -129,9 +187,14 @@ impl Filter {
         is_match
     }
 
-    /// Makes searches and counts start anew, because the subjects of stored messages have been repaired.
+    /// Makes searches start anew, because the subjects of stored messages have been repaired.
     pub(crate) fn forget_progress(&mut self) {
-        (self.searched, self.block_counts) = Default::default();
+        self.found = Found::default();
+    }
+
+    /// Frees what a reader at the end of the stream does not need.
+    pub(super) fn free_caches(&mut self) {
+        (self.cache, self.found.matches) = Default::default();
     }
 
     /// Frees the match cache.

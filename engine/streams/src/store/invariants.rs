@@ -75,9 +75,17 @@ impl<B: BlockStorage> Store<B> {
                 (*last, *count) = (seq, *count + 1);
             }
         }
-        let listed = self.subjects.iter().map(|(id, subject)| (id, [subject.first, subject.last, subject.count]));
-        require(listed.eq(found.iter().map(|(id, values)| (*id, *values))), "a subject's totals match its slots")?;
-        let is_interned = self.subjects.iter().all(|(id, subject)| self.subjects.find(subject.name()) == Some(id));
+        let listed = || (0..).zip(self.subjects.entries()).filter(|(_, entry)| entry.count > 0);
+        let totals = listed().map(|(id, entry)| {
+            let from = entry.first.get();
+            let first = if entry.count == 1 || self.contains(from) { Some(from) } else { self.follow_links(id, from) };
+            (id, [first.unwrap_or(0), entry.last, entry.count])
+        });
+        require(totals.eq(found.iter().map(|(id, values)| (*id, *values))), "a subject's totals match its slots")?;
+        let name = |id| self.subjects.get(id).map(|subject| subject.name());
+        let is_ordered = self.subjects.in_order().is_sorted_by(|&one, &other| name(one) < name(other));
+        require(is_ordered && self.subjects.in_order().count() == self.subjects.len(), "all subjects are in order")?;
+        let is_interned = listed().all(|(id, _)| name(id).and_then(|name| self.subjects.find(name)) == Some(id));
         require(is_interned && self.subjects.len() == found.len(), "exactly the subjects with messages are interned")
     }
 

@@ -11,6 +11,7 @@ use super::damage::UNKNOWN_SUBJECT;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::index_file::{self, Rebuilt};
 use super::segment::{Columns, Index, Segment, SLOT_BYTES};
+use super::work::LOAD_WORK;
 use super::{Store, Unreadable};
 
 /// What lookups change, although they only borrow the store.
@@ -18,8 +19,6 @@ use super::{Store, Unreadable};
 pub(super) struct Loading {
     /// The segment at which the search for an unused index continues.
     hand: Cell<usize>,
-    /// How many index files this store has read.
-    pub(super) loads: Cell<u64>,
     /// Some index has been evicted or was never loaded, so the links between messages have gaps.
     pub(super) has_evicted: Cell<bool>,
     /// Why an index cannot be loaded, by block.
@@ -76,7 +75,7 @@ impl<B: BlockStorage> Store<B> {
     fn load_file(&self, segment: &Segment) -> bool {
         self.evict_until(|| self.cache.has_room(segment.slots() * SLOT_BYTES), 2);
         self.cache.count_load();
-        self.loading.loads.set(self.loading.loads.get() + 1);
+        self.add_work(LOAD_WORK);
         let columns = index_file::read(&self.blocks, segment.block, index_file::file_bytes(segment));
         let Some(mut columns) = columns else { return false };
         // A file that was written again lacks the messages that were removed after the older checkpoint.
@@ -194,7 +193,7 @@ impl<B: BlockStorage> Store<B> {
                 self.sum_bytes();
                 return Err(cause.into());
             }
-            counted.resize(self.subjects.as_slice().len(), Counted::default());
+            counted.resize(self.subjects.entries().len(), Counted::default());
             let segment = &mut self.segments[at];
             segment.count_totals();
             segment.relink(|id, seq| {
@@ -207,7 +206,7 @@ impl<B: BlockStorage> Store<B> {
                 segment.allow_eviction(&self.cache);
             }
         }
-        counted.resize(self.subjects.as_slice().len(), Counted::default());
+        counted.resize(self.subjects.entries().len(), Counted::default());
         for (id, (first, last, count)) in (0..).zip(counted) {
             self.subjects.set_totals(id, first, last, count);
         }

@@ -14,6 +14,7 @@ mod checkpoint;
 mod checkpoint_writes;
 mod compact;
 mod compression;
+mod count;
 mod damage;
 mod erasure;
 mod export;
@@ -23,6 +24,7 @@ mod footprint;
 mod index_cache;
 mod index_file;
 mod invariants;
+mod links;
 mod live_slots;
 mod loading;
 mod lookup;
@@ -30,21 +32,27 @@ mod planned;
 mod prefetch;
 mod read;
 mod record;
+mod removal;
 mod repair;
+mod search;
 mod segment;
+mod selection;
 mod seq_set;
-mod stepwise;
+mod subject_names;
+mod subject_order;
 mod subjects;
 mod summary;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
+pub use count::Tally;
 pub(crate) use damage::UNKNOWN_SUBJECT;
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
@@ -56,8 +64,9 @@ pub use read::Unreadable;
 pub use record::Message;
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
 pub use seq_set::SeqSet;
-pub use stepwise::Unfinished;
 pub use subjects::{Subject, SubjectId};
+pub(crate) use work::MESSAGE_WORK;
+pub use work::{Step, Unfinished, STEP_WORK};
 
 use cache::ReadCache;
 use damage::Damage;
@@ -66,9 +75,9 @@ use loading::Loading;
 use planned::PlannedBlock;
 use read::SingleReads;
 use segment::{Segment, SLOTS_MAX};
-use stepwise::SearchLimit;
 use subjects::Subjects;
 use tail::Tail;
+use work::Work;
 
 /// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
@@ -135,7 +144,7 @@ pub struct Store<B: BlockStorage> {
     cache: IndexCache,
     loading: Loading,
     single_reads: SingleReads,
-    search_limit: SearchLimit,
+    work: Work,
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
     has_active_block: bool,
@@ -186,7 +195,7 @@ impl<B: BlockStorage> Store<B> {
             cache: blocks.index_cache(),
             loading: Loading::default(),
             single_reads: SingleReads::default(),
-            search_limit: SearchLimit::default(),
+            work: Work::default(),
             block_list_bytes: 0,
             blocks,
             options,
@@ -232,20 +241,20 @@ impl<B: BlockStorage> Store<B> {
         self.subjects.len()
     }
 
-    /// Iterates over the subjects with messages, in arbitrary order.
-    pub fn subjects(&self) -> impl Iterator<Item = &Subject> {
-        self.subjects.iter().map(|(_, subject)| subject)
+    /// Iterates over the subjects from an ID on, including those without messages. IDs differ between replicas.
+    pub(crate) fn subjects_from(&self, id: SubjectId) -> impl Iterator<Item = Subject<'_>> {
+        (id..).map_while(|id| self.subjects.get(id)).inspect(|_| self.add_work(1))
     }
 
     /// Looks up a subject by ID, even if its last message was just removed.
     #[inline]
-    pub fn subject(&self, id: SubjectId) -> Option<&Subject> {
+    pub fn subject(&self, id: SubjectId) -> Option<Subject<'_>> {
         self.subjects.get(id)
     }
 
     /// Looks up a subject that has messages.
     #[inline]
-    pub fn subject_by_name(&self, name: &[u8]) -> Option<&Subject> {
+    pub fn subject_by_name(&self, name: &[u8]) -> Option<Subject<'_>> {
         self.subjects.find(name).and_then(|id| self.subjects.get(id))
     }
 
@@ -301,12 +310,12 @@ impl<B: BlockStorage> Store<B> {
             segment.push(id, length);
         }
         self.tail.push(message);
-        let previous = self.subjects.get_mut(id).and_then(|subject| {
-            subject.count += 1;
-            if subject.count == 1 {
-                subject.first = seq;
+        let previous = self.subjects.entry_mut(id).and_then(|entry| {
+            entry.count += 1;
+            if entry.count == 1 {
+                entry.first.set(seq);
             }
-            Some(std::mem::replace(&mut subject.last, seq)).filter(|_| subject.count > 1)
+            Some(std::mem::replace(&mut entry.last, seq)).filter(|_| entry.count > 1)
         });
         if let Some((segment, slot)) = previous.and_then(|previous| self.locate(previous)) {
             if let Some(segment) = self.segments.get_mut(segment) {
@@ -442,32 +451,12 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns the subject of a message without reading it.
     pub fn subject_name_of(&self, seq: u64) -> Option<&[u8]> {
-        self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
+        self.subject(self.subject_of(seq)?).map(|subject| subject.name())
     }
 
     /// Returns the size that the API reports for a message, without reading it.
     pub fn size_of(&self, seq: u64) -> Option<u64> {
         self.locate_live(seq).map(|(at, slot)| self.accounted_size(at, slot))
-    }
-
-    /// Removes a message and returns its subject ID, which can still be looked up.
-    pub fn remove(&mut self, seq: u64) -> Option<SubjectId> {
-        let (at, slot) = self.locate_live(seq)?;
-        let id = self.index(&self.segments[at])?.subject(slot);
-        self.totals.bytes = self.totals.bytes.saturating_sub(self.accounted_size(at, slot));
-        self.totals.messages -= 1;
-        self.segments[at].remove(slot);
-        // This may load other indexes, and evict this one.
-        self.unlink_from_subject(id, seq);
-        self.damage.forget(seq);
-        if !self.copies.is_empty() {
-            self.copies.remove(&seq);
-        }
-        if self.totals.first_seq == seq {
-            self.totals.first_seq = self.next_from(seq + 1).unwrap_or(self.totals.last_seq + 1);
-        }
-        self.trim_segment(at);
-        Some(id)
     }
 
     /// Returns the size that the API reports for the message in a slot.
@@ -484,28 +473,6 @@ impl<B: BlockStorage> Store<B> {
         message.map_or(0, |message| {
             (message.subject.len() + message.headers.len() + message.payload.len() + MEMORY_OVERHEAD) as u64
         })
-    }
-
-    /// Updates a subject's count, first and last sequence after a message's slot was cleared.
-    fn unlink_from_subject(&mut self, id: SubjectId, seq: u64) {
-        let Some(subject) = self.subjects.get_mut(id) else { return };
-        subject.count -= 1;
-        if subject.count == 0 {
-            self.subjects.release(id);
-        } else if subject.count == 1 {
-            let other = if subject.first == seq { subject.last } else { subject.first };
-            (subject.first, subject.last) = (other, other);
-        } else if subject.first == seq {
-            let first = self.next_of(id, seq);
-            if let (Some(subject), Some(first)) = (self.subjects.get_mut(id), first) {
-                subject.first = first;
-            }
-        } else if subject.last == seq {
-            let last = self.previous_of(id, seq);
-            if let (Some(subject), Some(last)) = (self.subjects.get_mut(id), last) {
-                subject.last = last;
-            }
-        }
     }
 
     /// Drops an empty segment, or the empty slots of a mostly empty one. Skips the active segment.

@@ -141,9 +141,8 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns the message that an entry takes as the last one of a subject. A replay passes over lost ones.
     pub(crate) fn last_for_entry(&self, subject: &[u8]) -> Option<u64> {
-        let id = self.subjects.find(subject)?;
-        let Subject { first, last, .. } = *self.subjects.get(id)?;
-        let mut seqs = std::iter::successors(Some(last), |&seq| (seq > first).then(|| self.previous_of(id, seq))?);
+        let Subject { id, from, last, .. } = self.subject_by_name(subject)?;
+        let mut seqs = std::iter::successors(Some(last), |&seq| (seq > from).then(|| self.previous_of(id, seq))?);
         seqs.find(|&seq| !self.is_lost_to_replay(seq))
     }
 

@@ -1,11 +1,19 @@
 //! Subject interning: each subject with messages is stored once and has an ID.
 //!
+//! A hash table finds a subject by name, and an [ordered index](super::subject_order) finds those that match a wildcard.
 //! IDs of subjects without messages are recycled in batches. [`Subjects::epoch`] then changes, which invalidates caches
 //! keyed by ID.
 
 use hashbrown::HashTable;
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
+use natsfleet_core::subjects::subject;
 use std::hash::BuildHasher;
+
+use super::subject_names::{Entry, SubjectNames};
+use super::subject_order::{literal_prefix, SubjectOrder};
+use super::work::{Step, Work};
+use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 
 /// ID of an interned subject.
 pub type SubjectId = u32;
@@ -14,21 +22,23 @@ pub type SubjectId = u32;
 pub(super) const NONE: SubjectId = u32::MAX;
 
 /// A subject and its messages.
-#[derive(Debug, Default)]
-pub struct Subject {
-    pub(super) name: Box<[u8]>,
-    /// Sequence of its oldest message.
-    pub first: u64,
+#[derive(Debug, Clone, Copy)]
+pub struct Subject<'a> {
+    name: &'a [u8],
+    /// Its ID.
+    pub id: SubjectId,
+    /// It has no message before this sequence. [`super::Store::first_of`] finds the oldest one.
+    pub from: u64,
     /// Sequence of its newest message.
     pub last: u64,
     /// Message count.
     pub count: u64,
 }
 
-impl Subject {
+impl<'a> Subject<'a> {
     /// Returns the subject string.
-    pub fn name(&self) -> &[u8] {
-        &self.name
+    pub fn name(&self) -> &'a [u8] {
+        self.name
     }
 }
 
@@ -37,54 +47,57 @@ impl Subject {
 pub(super) struct Subjects {
     /// IDs with 32 bits of their name's hash, so that resizing and probing need not read the names.
     ids: HashTable<(u32, SubjectId)>,
-    list: Vec<Subject>,
+    order: SubjectOrder,
+    names: SubjectNames,
     /// Reusable IDs, refilled from `released` in batches.
     free: Vec<SubjectId>,
     released: Vec<SubjectId>,
     hash: SeededState,
-    /// What the names in `list` take on the heap.
-    name_bytes: usize,
     /// Incremented when IDs are recycled.
     pub(super) epoch: u64,
 }
 
 const RECYCLE_MIN: usize = 1024;
 
-/// Returns the size of a name's allocation, with the system allocator's header and rounding.
-fn allocated_bytes(name: &[u8]) -> usize {
-    (name.len() + 8).next_multiple_of(16).max(32)
-}
-
 impl Subjects {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             ids: HashTable::new(),
-            list: Vec::new(),
+            order: SubjectOrder::default(),
+            names: SubjectNames::default(),
             free: Vec::new(),
             released: Vec::new(),
             hash: seeded_state(seed),
-            name_bytes: 0,
             epoch: 0,
         }
     }
 
-    /// Restores the table from a checkpoint's names, in ID order. An empty name marks a free ID.
-    pub(super) fn restore(seed: u64, names: Vec<Box<[u8]>>) -> Self {
-        let mut subjects = Self::new(seed);
-        subjects.ids.reserve(names.len(), |&(short_hash, _)| table_hash(short_hash));
-        subjects.list = names.into_iter().map(|name| Subject { name, ..Subject::default() }).collect();
-        for (id, subject) in subjects.list.iter().enumerate() {
-            subjects.name_bytes += allocated_bytes(&subject.name);
-            if subject.name.is_empty() {
-                subjects.free.push(id as SubjectId);
+    /// Writes the names for a checkpoint.
+    pub(super) fn save(&mut self, out: &mut Pieces) {
+        self.names.save(out);
+    }
+
+    /// Returns about the bytes that `save` writes.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.names.saved_bytes()
+    }
+
+    /// Restores the table from a checkpoint's names. The totals are not among them.
+    pub(super) fn restore(seed: u64, rest: &mut Reader<'_>) -> Option<Self> {
+        let mut subjects = Self { names: SubjectNames::restore(rest)?, ..Self::new(seed) };
+        let Self { ids, names, free, hash, .. } = &mut subjects;
+        ids.reserve(names.len(), |&(short_hash, _)| table_hash(short_hash));
+        let all = 0..names.len() as SubjectId;
+        for id in all.clone() {
+            if names.name(id).is_empty() {
+                free.push(id);
                 continue;
             }
-            let short_hash = subjects.hash.hash_one(&*subject.name) as u32;
-            subjects.ids.insert_unique(table_hash(short_hash), (short_hash, id as SubjectId), |&(short_hash, _)| {
-                table_hash(short_hash)
-            });
+            let short_hash = hash.hash_one(names.name(id)) as u32;
+            ids.insert_unique(table_hash(short_hash), (short_hash, id), |&(short_hash, _)| table_hash(short_hash));
         }
-        subjects
+        subjects.order = SubjectOrder::new(all.filter(|&id| !names.name(id).is_empty()), names);
+        Some(subjects)
     }
 
     #[inline]
@@ -94,9 +107,8 @@ impl Subjects {
 
     #[inline]
     fn find_hashed(&self, short_hash: u32, name: &[u8]) -> Option<SubjectId> {
-        let is_named = |id: SubjectId| self.list.get(id as usize).is_some_and(|subject| *subject.name == *name);
-        let found = self.ids.find(table_hash(short_hash), |&(other, id)| other == short_hash && is_named(id));
-        found.map(|&(_, id)| id)
+        let is_same = |&(other, id): &(u32, SubjectId)| other == short_hash && self.names.name(id) == name;
+        self.ids.find(table_hash(short_hash), is_same).map(|&(_, id)| id)
     }
 
     /// Returns a subject's ID, assigning one if needed.
@@ -110,54 +122,50 @@ impl Subjects {
     }
 
     fn add(&mut self, short_hash: u32, name: &[u8]) -> SubjectId {
-        if self.free.is_empty() && self.released.len() >= RECYCLE_MIN.max(self.list.len() / 4) {
+        if self.free.is_empty() && self.released.len() >= RECYCLE_MIN.max(self.names.len() / 4) {
             std::mem::swap(&mut self.free, &mut self.released);
             self.epoch += 1;
         }
-        let subject = Subject { name: name.into(), ..Subject::default() };
-        self.name_bytes += allocated_bytes(name);
-        let id = match self.free.pop() {
-            Some(id) => {
-                if let Some(slot) = self.list.get_mut(id as usize) {
-                    self.name_bytes -= allocated_bytes(&std::mem::replace(slot, subject).name);
-                }
-                id
-            }
-            None => {
-                self.list.push(subject);
-                (self.list.len() - 1) as SubjectId
-            }
-        };
+        let reused = self.free.pop().inspect(|&id| self.names.replace(id, name));
+        let id = reused.unwrap_or_else(|| self.names.push(name));
         self.ids.insert_unique(table_hash(short_hash), (short_hash, id), |&(short_hash, _)| table_hash(short_hash));
+        self.order.insert(id, &self.names);
         id
     }
 
     #[inline]
-    pub(super) fn get(&self, id: SubjectId) -> Option<&Subject> {
-        self.list.get(id as usize)
+    pub(super) fn get(&self, id: SubjectId) -> Option<Subject<'_>> {
+        let Entry { first, last, count, .. } = self.entry(id)?;
+        Some(Subject { name: self.names.name(id), id, from: first.get(), last: *last, count: *count })
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, id: SubjectId) -> Option<&mut Subject> {
-        self.list.get_mut(id as usize)
+    pub(super) fn entry(&self, id: SubjectId) -> Option<&Entry> {
+        self.names.entries().get(id as usize)
+    }
+
+    #[inline]
+    pub(super) fn entry_mut(&mut self, id: SubjectId) -> Option<&mut Entry> {
+        self.names.entry_mut(id)
     }
 
     /// Replaces what is known about a subject's messages, and releases it if it has none.
     pub(super) fn set_totals(&mut self, id: SubjectId, first: u64, last: u64, count: u64) {
-        if let Some(subject) = self.get_mut(id) {
-            (subject.first, subject.last, subject.count) = (first, last, count);
+        if let Some(entry) = self.entry_mut(id) {
+            (entry.first, entry.last, entry.count) = (first.into(), last, count);
         }
         if count == 0 {
             self.release(id);
         }
     }
 
-    /// Removes a subject that has no messages left. Its ID still resolves until it is reused.
+    /// Removes a subject that has no messages left. Its ID still resolves until it is reused or a checkpoint is taken.
     pub(super) fn release(&mut self, id: SubjectId) {
-        let Some(subject) = self.list.get(id as usize) else { return };
-        let short_hash = self.hash.hash_one(&*subject.name) as u32;
+        let short_hash = self.hash.hash_one(self.names.name(id)) as u32;
         if let Ok(found) = self.ids.find_entry(table_hash(short_hash), |&(_, other)| other == id) {
             found.remove();
+            self.order.remove(id, &self.names);
+            self.names.release(id);
             self.released.push(id);
         }
     }
@@ -166,29 +174,48 @@ impl Subjects {
         self.ids.len()
     }
 
-    /// Iterates over the subjects with messages, in arbitrary order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (SubjectId, &Subject)> {
-        let all = self.list.iter().enumerate().map(|(id, subject)| (id as SubjectId, subject));
-        all.filter(|(_, subject)| subject.count > 0)
+    /// Returns the totals of all IDs. Unused ones have a count of 0.
+    pub(super) fn entries(&self) -> &[Entry] {
+        self.names.entries()
     }
 
-    /// Returns all subjects indexed by ID. Unused ones have a count of 0.
-    pub(super) fn as_slice(&self) -> &[Subject] {
-        &self.list
+    /// Iterates over the IDs in use, in the order of their names.
+    pub(super) fn in_order(&self) -> impl DoubleEndedIterator<Item = SubjectId> + '_ {
+        self.order.iter()
+    }
+
+    /// Iterates in the order of their names over the subjects that match a filter subject. It ends early if the step does.
+    pub(super) fn matching<'a>(
+        &'a self,
+        filter: &'a [u8],
+        (work, step): (&'a Work, Step),
+    ) -> impl Iterator<Item = Subject<'a>> + 'a {
+        let is_literal = !subject::has_wildcard(filter);
+        work.add(is_literal.into());
+        let by_order = (!is_literal).then(|| self.order.matching(filter, &self.names, (work, step)));
+        let ids = is_literal.then(|| self.find(filter)).flatten().into_iter().chain(by_order.into_iter().flatten());
+        ids.filter_map(|id| self.get(id)).filter(|subject| subject.count > 0)
+    }
+
+    /// Returns true if a filter subject ends in `>` after a literal prefix that all subjects have.
+    pub(super) fn all_match(&self, filter: &[u8]) -> bool {
+        let prefix = literal_prefix(filter);
+        let mut ends = self.in_order().next().into_iter().chain(self.in_order().next_back());
+        &filter[prefix.len()..] == b">" && ends.all(|id| self.names.name(id).starts_with(prefix))
     }
 
     /// Returns the memory that the table takes.
     pub(super) fn footprint_bytes(&self) -> usize {
         let spare_ids = self.free.capacity() + self.released.capacity();
-        self.name_bytes
-            + self.list.capacity() * size_of::<Subject>()
+        self.names.footprint_bytes()
+            + self.order.footprint_bytes(self.len())
             + spare_ids * size_of::<SubjectId>()
             + self.ids.allocation_size()
     }
 
     /// Removes all subjects and frees their memory.
     pub(super) fn clear(&mut self) {
-        (self.ids, self.list, self.free, self.released, self.name_bytes) = Default::default();
+        (self.ids, self.order, self.names, self.free, self.released) = Default::default();
         self.epoch += 1;
     }
 }

@@ -16,6 +16,19 @@ struct IdRange {
     messages: u32,
 }
 
+/// How many messages of a block have one subject.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SubjectCount {
+    pub(super) id: SubjectId,
+    pub(super) messages: u64,
+}
+
+impl IdRange {
+    fn as_count(&self) -> Option<SubjectCount> {
+        (self.first == self.last).then_some(SubjectCount { id: self.first, messages: self.messages.into() })
+    }
+}
+
 /// Ascending ranges that cover the subject IDs of a block's messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SubjectSummary(Box<[IdRange]>);
@@ -64,6 +77,11 @@ impl SubjectSummary {
         Some(count)
     }
 
+    /// Returns the messages of each subject, unless some subjects share a range.
+    pub(super) fn exact_counts(&self) -> Option<Vec<SubjectCount>> {
+        self.0.iter().filter(|range| range.messages > 0).map(IdRange::as_count).collect()
+    }
+
     /// Returns whether this describes exactly the messages in `subjects`.
     pub(super) fn describes(&self, subjects: &[SubjectId]) -> bool {
         let inside = |range: &IdRange| subjects.iter().filter(|id| (range.first..=range.last).contains(id)).count();
@@ -87,6 +105,11 @@ impl SubjectSummary {
         };
         (0..count).map(range).collect::<Option<_>>().map(Self)
     }
+}
+
+/// Counts the messages of each subject in an index.
+pub(super) fn count_by_subject(subjects: &[SubjectId]) -> Vec<SubjectCount> {
+    count_each(subjects).iter().filter_map(IdRange::as_count).collect()
 }
 
 /// Returns a range for each ID that occurs, in ascending order.

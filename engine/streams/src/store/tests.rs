@@ -2,6 +2,7 @@
 
 mod background;
 mod eviction;
+mod many_subjects;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ enum Step {
     Append { subject: u8, size: u16, headers: bool },
     Remove(u16),
     RemoveOldest(u8),
+    RemoveBefore(u16),
     RemoveOldestOf(u8),
     Erase(u16),
     Skip(u8),
@@ -47,6 +49,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         24 => (0..6_u8, 0..90_u16, any::<bool>()).prop_map(|(subject, size, headers)| Step::Append { subject, size, headers }),
         8 => any::<u16>().prop_map(Step::Remove),
         3 => (1..20_u8).prop_map(Step::RemoveOldest),
+        1 => any::<u16>().prop_map(Step::RemoveBefore),
         6 => (0..6_u8).prop_map(Step::RemoveOldestOf),
         1 => any::<u16>().prop_map(Step::Erase),
         1 => any::<u8>().prop_map(Step::Skip),
@@ -84,7 +87,7 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     for name in SUBJECTS {
         let all: Vec<u64> =
             model.messages.iter().filter(|(_, stored)| stored.subject == name).map(|(&seq, _)| seq).collect();
-        let have = store.subject_by_name(name.as_bytes()).map(|s| (s.first, s.last, s.count));
+        let have = store.subject_by_name(name.as_bytes()).map(|s| (store.first_of(s.id).unwrap(), s.last, s.count));
         assert_eq!(have, all.first().map(|&first| (first, all[all.len() - 1], all.len() as u64)), "{name}");
     }
     let middle = model.last_seq / 2;
@@ -105,13 +108,16 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
             }
             assert_eq!(found, rest, "{patterns:?} from {from}");
         }
+        if let [only] = patterns {
+            assert_eq!(store.last_matching(only.as_bytes()), all.last().copied(), "{only}");
+        }
         let mut last = BTreeMap::new();
         for &seq in all.iter().filter(|&&seq| seq <= middle) {
             last.insert(&model.messages[&seq].subject, seq);
         }
         let mut last: Vec<u64> = last.into_values().collect();
         last.sort_unstable();
-        assert_eq!(store.last_per_subject(&filter, middle), last, "{patterns:?}");
+        assert_eq!(store.last_per_subject(&filter, middle, usize::MAX), last, "{patterns:?}");
     }
     for time_ns in [0, middle as i64 * 10, middle as i64 * 10 + 1, i64::MAX] {
         let want = model.messages.iter().find(|(_, stored)| stored.time_ns >= time_ns).map(|(&seq, _)| seq);
@@ -164,9 +170,16 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
                     assert!(store.remove(seq).is_some());
                 }
             }
+            Step::RemoveBefore(number) => {
+                let Some(seq) = pick(&model, number) else { continue };
+                while store.remove_before(seq, store.begin_step(1)).is_err() {
+                    assert_eq!(store.check_invariants(), Ok(()));
+                }
+                model.messages = model.messages.split_off(&seq);
+            }
             Step::RemoveOldestOf(subject) => {
                 let Some(found) = store.subject_by_name(SUBJECTS[usize::from(subject)].as_bytes()) else { continue };
-                let first = found.first;
+                let first = store.first_of(found.id).unwrap();
                 store.remove(first);
                 model.messages.remove(&first).unwrap();
             }

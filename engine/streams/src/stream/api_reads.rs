@@ -35,7 +35,7 @@ impl<B: BlockStorage> Stream<B> {
         fields.raw(&template.head).value(r#","state":"#, &self.state());
         template.push_cluster(&mut fields, replicas)?;
         fields.time(r#","ts":"#, now_ns).raw("}");
-        (!self.needs_repair()).then_some(())
+        (!self.needs_repair() && !self.is_busy()).then_some(())
     }
 
     /// Writes the response to `CONSUMER.INFO`.
@@ -76,7 +76,7 @@ impl<B: BlockStorage> Stream<B> {
             fields.value(r#","priority_groups":"#, &view.priority_groups);
         }
         fields.raw("}");
-        (!self.needs_repair()).then_some(())
+        (!self.needs_repair() && !self.is_busy()).then_some(())
     }
 
     /// Writes the response to `STREAM.MSG.GET` for a client that may read every subject.
@@ -95,6 +95,6 @@ impl<B: BlockStorage> Stream<B> {
             }
         }
         fields.raw("}}");
-        (!self.needs_repair()).then_some(())
+        (!self.needs_repair() && !self.is_busy()).then_some(())
     }
 }

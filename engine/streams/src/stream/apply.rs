@@ -1,7 +1,8 @@
 //! Applies committed entries, deterministically on every replica.
 //!
 //! An entry is applied in steps: the expiry of one message, one publish, or one other record. A step reads the stored
-//! messages that it needs before it changes anything, so an entry can stop at an unreadable one and continue later.
+//! messages that it needs before it changes anything, so an entry can stop at an unreadable one and continue later. It also
+//! stops when the caller's [`Step`] of work has ended, between two of its own or within a long removal.
 
 use super::command_records::CommandRecord;
 use super::consumer_commands;
@@ -13,8 +14,9 @@ use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
 use crate::formats::Format;
 use crate::publish::send_rejection;
+use crate::retention::Halt;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, Unreadable};
+use crate::store::{BlockStorage, Step, Unreadable};
 
 /// How much of an entry is applied.
 #[derive(Debug, Default)]
@@ -42,10 +44,13 @@ impl<B: BlockStorage> Stream<B> {
         &mut self,
         index: u64,
         data: &[u8],
-        cursor: &mut Cursor,
+        (cursor, mut step): (&mut Cursor, Step),
         out: &mut Effects,
-    ) -> Result<(), Unreadable> {
-        self.contents.store().check_index()?;
+    ) -> Result<(), Halt> {
+        // Every step repeats this check, so it must not use one up.
+        let before = self.store().work();
+        self.store().check_index()?;
+        step.extend(self.store().work() - before);
         let Some((format, (time_ns, records))) = entry::format_of(data).zip(entry::decode(data)) else {
             self.log.set_applied(index);
             return Ok(());
@@ -58,14 +63,15 @@ impl<B: BlockStorage> Stream<B> {
             self.begin_entry(data, format, time_ns);
         }
         for (kind, body) in records.skip(cursor.records) {
-            self.finish_steps(out)?;
+            self.finish_steps(step, out)?;
+            self.store().check_step(step)?;
             match kind {
-                RecordKind::Publishes => self.apply_publishes(body, cursor, out)?,
+                RecordKind::Publishes => self.apply_publishes(body, cursor, step, out)?,
                 _ => self.apply_record(index, kind, body, out)?,
             }
             (cursor.records, cursor.publishes) = (cursor.records + 1, 0);
         }
-        self.finish_steps(out)?;
+        self.finish_steps(step, out)?;
         self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
         self.contents.store().check_no_miss()?;
         self.log.set_applied(index);
@@ -97,17 +103,19 @@ impl<B: BlockStorage> Stream<B> {
         self.must_expire = true;
     }
 
-    fn apply_publishes(&mut self, body: &[u8], cursor: &mut Cursor, out: &mut Effects) -> Result<(), Unreadable> {
+    fn apply_publishes(&mut self, body: &[u8], cursor: &mut Cursor, step: Step, out: &mut Effects) -> Result<(), Halt> {
         self.report_if_traced(body, out);
         let Self { env, contents, ingest, publisher, has_diverged, .. } = self;
         let ctx = &mut env.context(out);
         // What the dry run of a trace could not read has changed nothing.
         contents.store_mut().unpin();
         for message in InboundMessages::new(body).skip(cursor.publishes) {
+            contents.continue_removals(step, ctx)?;
             publisher.pin_reads(&message, contents.store_mut(), ctx)?;
             publisher.publish(&message, ingest, contents, ctx);
             *has_diverged |= !contents.store_mut().unpin();
             cursor.publishes += 1;
+            contents.store().check_step(step)?;
         }
         Ok(())
     }
@@ -157,19 +165,25 @@ impl<B: BlockStorage> Stream<B> {
         Ok(())
     }
 
-    /// Takes the steps that a new entry or a command has left, because each may stop at an unreadable message: it restarts
+    /// Takes the steps that a new entry or a record has left, because each may stop: it does the queued removals, restarts
     /// schedules, expires messages, message IDs and idle batches, and completes an update.
     #[inline]
-    fn finish_steps(&mut self, out: &mut Effects) -> Result<(), Unreadable> {
+    fn finish_steps(&mut self, step: Step, out: &mut Effects) -> Result<(), Halt> {
+        self.contents.continue_removals(step, &mut self.env.context(out))?;
+        if let Some(purge) = self.running_purge.take() {
+            purge.respond(self.messages(), out);
+        }
         self.contents.restart_schedules()?;
         if self.must_expire {
             let ctx = &mut self.env.context(out);
             self.publisher.expire(ctx);
             self.ingest.expire_ids(ctx);
-            self.contents.expire(ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx))?;
+            self.contents
+                .expire(step, ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx))?;
             self.must_expire = false;
             if let Some(previous) = self.replaced_config.take() {
                 self.complete_update(&previous, out);
+                self.contents.continue_removals(step, &mut self.env.context(out))?;
                 self.contents.restart_schedules()?;
             }
         }

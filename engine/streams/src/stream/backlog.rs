@@ -1,4 +1,5 @@
-//! Committed entries that wait because one of them needs a message that cannot be read.
+//! Committed entries that wait, because the first one takes more than one step (the stream is *busy*) or needs a message
+//! that cannot be read (it is *stalled*).
 //!
 //! An entry cannot know beforehand which indexes it needs. If it lacks one, its output is discarded and the stream's state
 //! is invalid, until the caller has opened the stream anew and replayed the log.
@@ -9,14 +10,18 @@ use super::apply::Cursor;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::Effects;
-use crate::store::{BlockStorage, StorageError, Store, Unreadable};
+use crate::retention::Halt;
+use crate::store::{BlockStorage, Step, StorageError, Store, Unreadable};
 
-/// The entries that are committed but not applied. Empty unless the stream is stalled.
+/// Applying so many bytes of a waiting entry counts as one unit of work.
+const BYTES_PER_UNIT: u64 = 8;
+
+/// The entries that are committed but not applied. Empty unless the stream is busy or stalled.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     entries: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
-    /// How much of the first entry is applied, and what keeps it from going on.
+    /// How much of the first entry is applied, and the message that keeps it from going on, if any.
     cursor: Cursor,
     cause: Option<Unreadable>,
     /// The losses that these entries declare.
@@ -30,6 +35,19 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    #[inline]
+    pub(super) fn is_stalled(&self) -> bool {
+        self.cause.is_some()
+    }
+
+    fn halt(&mut self, cursor: Cursor, halt: Halt) {
+        self.cursor = cursor;
+        self.cause = match halt {
+            Halt::Unreadable(cause) => Some(cause),
+            Halt::Unfinished => None,
+        };
+    }
+
     fn push(&mut self, index: u64, data: &[u8]) {
         if self.entries.back().is_none_or(|(last, _)| *last < index) {
             self.losses.extend(Loss::find(data));
@@ -59,17 +77,48 @@ impl<B: BlockStorage> Stream<B> {
     /// Applies a committed entry. If it needs a message that cannot be read, it and all later entries are kept until
     /// [`crate::repair::Repair`] has dealt with that message.
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
+        let mut step = Step::UNLIMITED;
+        self.apply_within(&mut step, index, data, out);
+        self.continue_applying(step, out);
+    }
+
+    /// Like [`Stream::apply`], but leaves the stream [busy](Stream::is_busy) if the step ends first.
+    ///
+    /// The step grows by what an entry of this size ordinarily takes. Only an entry whose work depends on the size of the
+    /// stream is thus split, and a backlog shrinks however fast entries arrive.
+    pub fn apply_within(&mut self, step: &mut Step, index: u64, data: &[u8], out: &mut Effects) {
         self.leader.set_record_backlog(false);
+        step.extend(data.len() as u64);
         if self.backlog.entries.is_empty() {
             let mut cursor = Cursor::default();
-            let Err(cause) = self.apply_or_discard(index, data, &mut cursor, out) else { return };
-            (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
+            let Err(halt) = self.apply_or_discard(index, data, (&mut cursor, *step), out) else { return };
+            self.backlog.halt(cursor, halt);
         }
         let losses = self.backlog.losses.len();
         self.backlog.push(index, data);
-        if self.backlog.losses.len() > losses || self.backlog.passes_unreadable {
-            self.resume(out);
+        if self.backlog.is_stalled() && (self.backlog.losses.len() > losses || self.backlog.passes_unreadable) {
+            self.resume_within(*step, out);
         }
+    }
+
+    /// Returns whether committed entries wait for [`Stream::continue_applying`]. A busy stream may be in the middle of an
+    /// entry: it delivers nothing, writes no checkpoint and must not start to lead, and reads should wait.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        !self.backlog.entries.is_empty() && !self.backlog.is_stalled()
+    }
+
+    /// Applies the entries of a busy stream until the step ends.
+    #[inline]
+    pub fn continue_applying(&mut self, step: Step, out: &mut Effects) {
+        if self.is_busy() && !self.store().has_done(step) {
+            self.resume_within(step, out);
+        }
+    }
+
+    /// Sets the work of one step of the consumers. Simulations make it small.
+    pub fn set_step_work(&mut self, work: u64) {
+        self.contents.set_step_work(work);
     }
 
     #[inline]
@@ -77,20 +126,20 @@ impl<B: BlockStorage> Stream<B> {
         &mut self,
         index: u64,
         data: &[u8],
-        cursor: &mut Cursor,
+        progress: (&mut Cursor, Step),
         out: &mut Effects,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), Halt> {
         if let Some(cause) = self.backlog.cause.as_ref().filter(|_| self.backlog.must_reopen) {
-            return Err(cause.clone());
+            return Err(cause.clone().into());
         }
         // A reader's miss has changed nothing.
         self.store_mut().take_miss();
         let mark = out.mark();
-        let applied = self.apply_from(index, data, cursor, out);
+        let applied = self.apply_from(index, data, progress, out);
         let Some(cause) = self.store_mut().take_miss() else { return applied };
         out.discard_after(mark);
         self.backlog.must_reopen = true;
-        Err(cause)
+        Err(cause.into())
     }
 
     /// Returns whether an entry went on without an index, so that the stream must be opened anew.
@@ -114,29 +163,41 @@ impl<B: BlockStorage> Stream<B> {
         self.store_mut().take_index_findings()
     }
 
-    /// Applies as many of the waiting entries as it can.
+    /// Applies as many of a stalled stream's entries as it can.
     pub(crate) fn resume(&mut self, out: &mut Effects) {
+        if !self.is_busy() {
+            self.resume_within(Step::UNLIMITED, out);
+        }
+    }
+
+    fn resume_within(&mut self, step: Step, out: &mut Effects) {
         while let Some((index, data)) = self.backlog.entries.pop_front() {
             let mut cursor = std::mem::take(&mut self.backlog.cursor);
             loop {
                 self.contents.store_mut().set_repeats_entry(index <= self.backlog.replayed_until);
-                let Err(cause) = self.apply_or_discard(index, &data, &mut cursor, out) else { break };
-                let Some(loss) = self.backlog.dispensable(index, cause.seq, self.contents.store()) else {
-                    (self.backlog.cursor, self.backlog.cause) = (cursor, Some(cause));
+                let Err(halt) = self.apply_or_discard(index, &data, (&mut cursor, step), out) else { break };
+                let dispensable = match &halt {
+                    Halt::Unreadable(cause) => {
+                        self.backlog.dispensable(index, cause.seq, self.contents.store()).map(|loss| (cause.seq, loss))
+                    }
+                    Halt::Unfinished => None,
+                };
+                let Some((seq, loss)) = dispensable else {
+                    self.backlog.halt(cursor, halt);
                     return self.backlog.entries.push_front((index, data));
                 };
                 self.backlog.replayed_until = self.backlog.replayed_until.max(loss.replayed_until);
                 self.contents.store_mut().give_up(&loss.seqs);
                 if index <= loss.replayed_until {
-                    self.replay.lacked.insert(cause.seq);
+                    self.replay.lacked.insert(seq);
                     self.contents.store_mut().report(format!(
-                        "entry {index} is replayed without the lost message {}; counter totals, expiry and the start of \
-                         consumers that depend on it may differ from before",
-                        cause.seq
+                        "entry {index} is replayed without the lost message {seq}; counter totals, expiry and the start of \
+                         consumers that depend on it may differ from before"
                     ));
                 }
             }
             self.backlog.bytes -= data.len();
+            self.store().add_work(data.len() as u64 / BYTES_PER_UNIT);
         }
         if !self.backlog.passes_unreadable {
             self.contents.store_mut().end_giving_up();
@@ -156,7 +217,7 @@ impl<B: BlockStorage> Stream<B> {
         let _examined = self.examine_indexes();
         let unreadable = self.contents.store().corrupt().clone();
         self.contents.store_mut().give_up(&unreadable);
-        self.resume(&mut Effects::default());
+        self.resume_within(Step::UNLIMITED, &mut Effects::default());
     }
 
     /// Returns the message that keeps the stream from applying entries, if any. A stalled stream is out of date: it

@@ -50,6 +50,7 @@ impl<B: BlockStorage> Stream<B> {
         let count_max = (bytes / limits.message_bytes_min).min(BlockDraft::MESSAGES_MAX);
         let messages = || new.iter().flat_map(|entry| publishes(entry.data));
         if block_bytes < limits.file_bytes_min
+            || self.is_busy()
             || self.stall().is_some()
             || messages().nth(count_max).is_some()
             || messages().map(|message| message.payload.len()).sum::<usize>() < limits.file_bytes_min

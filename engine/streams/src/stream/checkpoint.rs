@@ -105,6 +105,7 @@ impl<B: BlockStorage> Stream<B> {
             backlog: Default::default(),
             replay: Default::default(),
             must_expire: false,
+            running_purge: None,
             replaced_config: None,
             has_diverged: false,
             unreported_losses: Default::default(),
@@ -158,8 +159,11 @@ impl<B: BlockStorage> Stream<B> {
         Some(written.map(|()| self.log.record_checkpoint()))
     }
 
-    /// A stalled stream may be in the middle of an entry.
+    /// A stalled or busy stream may be in the middle of an entry.
     fn check_not_stalled(&self) -> Result<(), StorageError> {
+        if self.is_busy() {
+            return Err(StorageError::Unavailable("the stream is in the middle of a long operation".into()));
+        }
         self.stall().map_or(Ok(()), |cause| Err(cause.into()))
     }
 
@@ -249,7 +253,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.expiry_mut().restore_age_scan(rest)?;
         self.env.replace_config(serde_json::from_slice(rest.string()?).ok()?);
         self.ingest.restore_last_id(rest)?;
-        self.contents.expiry_mut().restore_deadlines(rest)?;
+        self.contents.restore_deadlines(rest)?;
         self.sourcing.restore(rest)?;
         self.publisher.restore(&mut self.ingest, self.env.format(), rest)?;
         if self.env.format() >= Format::V2 {

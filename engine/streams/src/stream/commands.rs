@@ -16,12 +16,22 @@ use crate::retention::{Contents, Loading};
 use crate::sourcing::Sourcing;
 use crate::store::BlockStorage;
 
+/// A purge whose response waits for its removals.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunningPurge {
+    request_id: u64,
+    messages_before: u64,
+}
+
+impl RunningPurge {
+    pub(super) fn respond(self, messages: u64, out: &mut Effects) {
+        let result = PurgeResult { purged: self.messages_before - messages };
+        out.responses.push((self.request_id, Ok(CommandReply::Purge(result))));
+    }
+}
+
 impl Purge {
-    fn apply(
-        &self,
-        contents: &mut Contents<impl BlockStorage>,
-        ctx: &mut StreamContext<'_>,
-    ) -> Result<CommandReply, ApiError> {
+    fn start(&self, contents: &mut Contents<impl BlockStorage>, ctx: &StreamContext<'_>) -> Result<(), ApiError> {
         if ctx.config.sealed {
             return Err(ErrorCode::StreamSealed.into());
         }
@@ -31,7 +41,8 @@ impl Purge {
         if self.seq > 0 && self.keep > 0 {
             return Err(ErrorCode::BadRequest.into());
         }
-        Ok(CommandReply::Purge(PurgeResult { purged: contents.purge(&self.filter, self.seq, self.keep, ctx) }))
+        contents.purge(&self.filter, self.seq, self.keep, ctx);
+        Ok(())
     }
 }
 
@@ -141,10 +152,16 @@ impl<B: BlockStorage> Stream<B> {
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
         let response = match record.command {
             CommandV1::Update(config) => {
-                self.update(*config, out);
+                self.update(*config);
                 Ok(CommandReply::Done(()))
             }
-            CommandV1::Purge(command) => command.apply(contents, ctx),
+            CommandV1::Purge(command) => match command.start(contents, ctx) {
+                Ok(()) => {
+                    let (request_id, messages_before) = (record.request_id, contents.store().totals().messages);
+                    return self.running_purge = is_awaited.then_some(RunningPurge { request_id, messages_before });
+                }
+                Err(error) => Err(error),
+            },
             CommandV1::DeleteMessage(command) => command.apply(contents, ctx).inspect(|_| {
                 if !command.no_erase {
                     self.dead_letters.outbox_mut().erase(command.seq, contents.consumers_mut(), ctx.is_leader);
@@ -170,13 +187,13 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
-    /// Expiry and `complete_update` follow before the next record.
-    fn update(&mut self, config: StreamConfig, out: &mut Effects) {
+    /// The removals, expiry and `complete_update` follow before the next record.
+    fn update(&mut self, config: StreamConfig) {
         self.replaced_config = Some(Box::new(self.env.replace_config(config)));
         self.configure_parts();
         // An import ends with the update that activates the stream.
         self.contents.set_loading(Loading::Idle, self.env.time_ns());
-        self.contents.reconfigure(&mut self.env.context(out));
+        self.contents.reconfigure(self.env.config());
         self.must_expire = true;
     }
 
@@ -188,7 +205,7 @@ impl<B: BlockStorage> Stream<B> {
             self.late_ttls.start(self.env.config(), &self.contents, super::late_ttls::AFTER_UPDATE_NS);
         }
         if previous.retention != self.env.config().retention {
-            self.contents.release_from(0, &mut self.env.context(out));
+            self.contents.release_from(0, &self.env.context(out));
         }
     }
 

@@ -136,7 +136,10 @@ impl<B: BlockStorage> Stream<B> {
     /// A filter would pass over a message whose subject is unknown, so nothing is delivered until that is repaired.
     #[inline]
     fn may_deliver(&self) -> bool {
-        self.leader.may_deliver() && !self.must_reopen() && self.contents.store().check_index().is_ok()
+        self.leader.may_deliver()
+            && !self.is_busy()
+            && !self.must_reopen()
+            && self.contents.store().check_index().is_ok()
     }
 
     /// Delivers available messages. Call once per iteration, after input is handled and entries are applied, unless the
@@ -192,11 +195,18 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns the first rule that a consumer's state breaks.
     pub fn check_consumer_invariants(&self) -> Result<(), String> {
+        // A purge tells the consumers only at its end.
+        if self.is_busy() {
+            return Ok(());
+        }
         self.contents.consumers().check_invariants(self.contents.store(), self.env.is_leader())
     }
 
     /// Returns when the next expiry needs a time record.
     fn expiry_due_ns(&mut self) -> Option<i64> {
+        if self.is_busy() {
+            return None;
+        }
         let config = self.env.config();
         let others = [self.publisher.due_ns(), self.ingest.expiry_due_ns(config.duplicate_window)];
         let expiry_ns = self.contents.expiry_due_ns(config).into_iter().chain(others.into_iter().flatten()).min()?;

@@ -9,8 +9,10 @@
 //! - Put the records of [`Stream::prepare_publishes`] before the publishes, and propose [`Stream::due_schedules`].
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
+//! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
 //! - Pass each entry to [`Stream::record_outcome`] before proposing it, and call [`Stream::begin_replay`] after opening.
-//! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled stream start to lead.
+//! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled or busy stream
+//!   start to lead.
 //! - Replace the stream as [`crate::repair::Action::Reopen`] describes.
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
 //!   [`Stream::tick`] retries the write.
@@ -81,10 +83,11 @@ pub struct Stream<B: BlockStorage> {
     late_ttls: late_ttls::LateTtls,
     backlog: backlog::Backlog,
     replay: replay::Replay,
-    /// Expiry stopped at an unreadable message, and must end before the next record is applied.
+    /// Expiry has not ended yet, and must do so before the next record is applied.
     must_expire: bool,
     /// The configuration before an update whose last steps follow that expiry.
     replaced_config: Option<Box<StreamConfig>>,
+    running_purge: Option<commands::RunningPurge>,
     has_diverged: bool,
     unreported_losses: SeqSet,
 }
@@ -135,7 +138,7 @@ impl<B: BlockStorage> Stream<B> {
     #[inline]
     pub fn needs_repair(&self) -> bool {
         self.store().needs_repair()
-            || self.backlog_bytes() > 0
+            || self.backlog.is_stalled()
             || self.has_diverged
             || !self.unreported_losses.is_empty()
     }

@@ -81,7 +81,7 @@ impl<B: BlockStorage> Stream<B> {
         let ctx = &mut self.env.context(&mut unused);
         let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
         let stalled = consumers.iter_unsaved_mut().filter_map(|consumer| {
-            let since_ns = consumer.stalled_since_ns(ctx.store, now_ns)?;
+            let since_ns = consumer.stalled_since_ns(ctx.store, ctx.step, now_ns)?;
             let view = ConsumerView { blocking_keys: consumer.blocking_keys(ctx.store), ..consumer.view(&ctx) };
             Some(StalledConsumer { view, since_ns })
         });

@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::store::{
-    BlockStorage, FileName, Filter, IndexCache, MemoryBlocks, StorageError, Store, StoreOptions, Unfinished,
+    BlockStorage, FileName, Filter, IndexCache, MemoryBlocks, StorageError, Store, StoreOptions, Tally, Unfinished,
+    STEP_WORK,
 };
 
 /// A block has 64 messages, so its index takes 768 bytes.
@@ -205,10 +206,12 @@ fn wide_store() -> (CachedDisk, Store<CachedDisk>) {
 fn each_step_of_a_search_loads_few_indexes() {
     for subjects in [&["w.250"][..], &["*.250"], &["w.250", "absent"]] {
         let ((disk, mut store), mut steps) = (wide_store(), 0);
+        // The totals of a subject name its first and last message, so only a third one takes a search.
+        store.append(i64::MAX, b"w.250", b"", b"12345");
         let mut filter = Filter::new(subjects.iter().map(|subject| subject.as_bytes()));
         let found = loop {
             let before = disk.cache.loads();
-            let result = store.next_in_steps(&mut filter, 751);
+            let result = store.next_in_steps(&mut filter, 751, store.begin_step(STEP_WORK));
             assert!(disk.cache.loads() - before <= 4);
             match result {
                 Ok(found) => break found,
@@ -216,7 +219,7 @@ fn each_step_of_a_search_loads_few_indexes() {
             }
         };
         assert_eq!((found, steps), (Some(39_250), 9), "{subjects:?}");
-        assert_eq!(store.next_in_steps(&mut filter, 200), Ok(Some(250)));
+        assert_eq!(store.next_in_steps(&mut filter, 200, store.begin_step(STEP_WORK)), Ok(Some(250)));
     }
 }
 
@@ -224,17 +227,26 @@ fn each_step_of_a_search_loads_few_indexes() {
 fn count_in_steps_follows_the_changes_between_them() {
     for subject in ["w.007", "*.007"] {
         let ((disk, mut store), mut filter) = (wide_store(), filter(subject));
-        let mut steps = 0;
-        while !store.prepare_count(&mut filter, 1500) {
+        let (mut tally, mut steps) = (Tally::default(), 0);
+        let count = loop {
+            let before = disk.cache.loads();
+            let counted = store.count_in_steps(&mut filter, &mut tally, 1500, store.begin_step(STEP_WORK));
+            assert!(disk.cache.loads() - before <= 4, "{subject}");
+            if let Ok(count) = counted {
+                break count;
+            }
             steps += 1;
-            assert_eq!(disk.cache.loads(), 4 * steps);
-        }
-        // One message in a block that has been counted, and one new message.
-        assert!(steps == 9 && store.remove(20_007).is_some());
-        store.append(i64::MAX, b"w.007", b"", b"12345");
-        let before = disk.cache.loads();
-        assert_eq!(store.count(&mut filter, 1500), (1500..=WIDE_MESSAGES).filter(|seq| seq % 1000 == 7).count() as u64);
-        assert!(disk.cache.loads() - before <= 2, "{subject}");
+            if steps == 3 {
+                // One message that has been counted, one that has not, and a new one.
+                for seq in [39_007, 2007] {
+                    assert!(store.remove(seq).is_some());
+                    tally.on_removed(seq);
+                }
+                tally.on_stored(store.append(i64::MAX, b"w.007", b"", b"12345"));
+            }
+        };
+        assert_eq!(steps, 9, "{subject}");
+        assert_eq!(count, (1500..=WIDE_MESSAGES).filter(|seq| seq % 1000 == 7).count() as u64 - 1);
     }
 }
 

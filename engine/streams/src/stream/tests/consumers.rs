@@ -655,3 +655,41 @@ fn consumer_is_stalled_once_its_oldest_message_has_waited_for_a_minute() {
     harness.ack(&sent[2], "");
     assert_eq!(stalled_s(&mut harness, 600), None);
 }
+
+#[test]
+fn delivery_that_fails_after_a_reset_does_not_pass_over_earlier_messages() {
+    let mut harness = Harness::new(json!({}));
+    ["1", "2", "3"].iter().for_each(|payload| drop(harness.publish("a.b", payload)));
+    harness.consumer(json!({"ack_policy": "none"}));
+    harness.sent();
+    assert_eq!(harness.fetch(r#"{"batch":3}"#).len(), 3);
+    harness.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
+    harness.inject(InboundKind::Undelivered, "inbox", "", &3_u64.to_le_bytes());
+    let payloads: Vec<String> = harness.fetch(r#"{"batch":3}"#).into_iter().map(|message| message.3).collect();
+    assert_eq!(payloads, ["1", "2", "3"]);
+}
+
+#[test]
+fn message_that_the_log_makes_pending_again_after_a_clock_step_is_redelivered() {
+    let mut harness = Harness::new(json!({}));
+    ["1", "2"].iter().for_each(|payload| drop(harness.publish("a.b", payload)));
+    harness.consumer(json!({}));
+    // The first deliveries and the ack are proposed, but are committed only after the leader has delivered again.
+    let mut entries = Vec::new();
+    for has_ack in [true, false] {
+        harness.pull("inbox", r#"{"batch":2}"#);
+        harness.stream.deliver(harness.now_ns, &mut harness.out);
+        harness.stream.record_deliveries(&mut harness.out);
+        if has_ack {
+            harness.inject(InboundKind::Ack, &format!("$JS.ACK.S.c.1.2.2.{SECOND}.0"), "", b"+ACK");
+            [false, true]
+                .into_iter()
+                .for_each(|leads| harness.stream.set_leader(leads, harness.now_ns, &mut harness.out));
+        }
+        entries.push(std::mem::take(&mut harness.out.propose));
+    }
+    harness.out.propose = entries.concat();
+    harness.sent();
+    harness.advance(31 * SECOND);
+    assert_eq!(harness.fetch(r#"{"batch":2}"#).len(), 2);
+}

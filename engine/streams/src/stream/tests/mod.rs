@@ -1,6 +1,7 @@
 //! Stream behaviour tests, driven by committed entries.
 
 mod batches;
+mod bounded_steps;
 mod consumer_properties;
 mod consumers;
 mod dead_letters;

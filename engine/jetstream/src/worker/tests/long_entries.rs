@@ -1,0 +1,89 @@
+//! An entry that takes many steps holds up only its own stream.
+
+use natsfleet_streams::store::STEP_WORK;
+
+use super::*;
+
+const MESSAGES: usize = 40_000;
+const OTHER: u32 = GROUP + 1;
+const PURGE: &str = r#"{"purge":{"filter":"a","keep":1}}"#;
+
+impl Cluster {
+    fn is_busy(&mut self, node: u32) -> bool {
+        self.worker(node).replicas.is_busy(GROUP)
+    }
+
+    /// Fills the stream, and returns its leader as soon as that has begun to purge all but the last message.
+    fn begin_purge(&mut self) -> u32 {
+        self.publish(MESSAGES - 1, b"old");
+        self.publish(1, b"kept");
+        let leader = self.leader(GROUP);
+        self.worker(leader).submit_command(PURGE, 8);
+        self.wait_for("the purge to begin", |cluster| cluster.is_busy(leader));
+        self.sent.clear();
+        leader
+    }
+
+    fn reply_to(&mut self, node: u32, id: u64) -> Option<&Reply> {
+        self.member(node).events.iter().find_map(|event| match event {
+            StreamEvent::RequestCompleted { request_id, reply } if *request_id == id => Some(reply),
+            _ => None,
+        })
+    }
+}
+
+#[test]
+fn other_streams_go_on_during_a_purge_and_its_own_requests_see_all_of_it() {
+    let (mut cluster, placement) = Cluster::with_stream(1);
+    cluster.open_group(1, OTHER, &placement, r#"{"name":"O","subjects":["o"]}"#);
+    cluster.begin_purge();
+    cluster.client_send(1, InboundKind::DirectGet, "$JS.API.DIRECT.GET.S", br#"{"seq":1,"next_by_subj":"a"}"#);
+    let query = Query::Info(Default::default());
+    cluster.worker(1).execute(Request::Query { group: GROUP, query, id: 7 });
+    cluster.send_to_group(1, OTHER, InboundKind::Publish, "o", b"other");
+    cluster.wait_for("the other stream's ack", |cluster| !cluster.sent.is_empty());
+    assert_eq!(cluster.sent.remove(0).payload, r#"{"stream":"O","seq":1}"#);
+    assert!(cluster.is_busy(1) && cluster.reply_to(1, 8).is_none());
+    cluster.client_send(1, InboundKind::Publish, "a", b"new");
+
+    while cluster.sent.len() < 2 {
+        let work = |cluster: &mut Cluster| cluster.worker(1).replicas.get(GROUP).unwrap().stream().store().work();
+        let before = work(&mut cluster);
+        cluster.step();
+        assert!(work(&mut cluster) - before < STEP_WORK + 1000);
+    }
+    let payloads: Vec<&str> = cluster.sent.iter().map(|sent| sent.payload.as_str()).collect();
+    assert_eq!(payloads, ["kept", &format!(r#"{{"stream":"S","seq":{}}}"#, MESSAGES + 1)]);
+    assert!(matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.messages == 1));
+    assert!(format!("{:?}", cluster.reply_to(1, 8)).contains(&format!("purged: {}", MESSAGES - 1)));
+}
+
+#[test]
+fn replica_that_is_elected_during_a_purge_leads_once_it_has_finished() {
+    let (mut cluster, _) = Cluster::with_stream(3);
+    let old = cluster.begin_purge();
+    let new = old % 3 + 1;
+    // The second request skips the wait for outstanding acks.
+    (0..2).for_each(|_| cluster.worker(old).submit(Operation::TransferLeadership { group: GROUP, node: new }, 0));
+    cluster.wait_for("the election", |cluster| cluster.worker(new).raft.role(GROUP) == Some(Role::Leader));
+    assert!(cluster.is_busy(new), "the purge is too short for this test");
+    cluster.wait_for("the new leader", |cluster| cluster.worker(new).replicas.get(GROUP).unwrap().is_leader());
+    assert_eq!(cluster.messages(new), 1);
+    cluster.publish(1, b"new");
+    cluster.wait_for("equal replicas", |cluster| (1..=3).all(|node| cluster.hash(node) == cluster.hash(new)));
+    assert_eq!((cluster.messages(old), cluster.warnings().len()), (2, 0));
+}
+
+#[test]
+fn purge_is_complete_after_a_kill_or_a_shutdown_in_its_middle() {
+    for is_killed in [true, false] {
+        let (mut cluster, placement) = Cluster::with_stream(1);
+        cluster.begin_purge();
+        if !is_killed {
+            cluster.worker(1).close();
+        }
+        cluster.restart(1, &placement, CONFIG);
+        cluster.publish(1, b"new");
+        assert_eq!((cluster.messages(1), cluster.warnings().len()), (2, 0));
+    }
+}

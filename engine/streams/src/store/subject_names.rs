@@ -1,0 +1,203 @@
+//! The name and the totals of each subject ID.
+//!
+//! Names are kept in pages that have the encoding of a state file. A name thus needs no allocation of its own, and a
+//! checkpoint shares the pages instead of copying them.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use super::subjects::SubjectId;
+use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
+
+const PAGE_IDS: usize = if cfg!(test) { 4 } else { 128 };
+/// Each name follows its length.
+const LENGTH_BYTES: usize = size_of::<u16>();
+
+/// What is known about one subject ID.
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    /// The subject's oldest message, or one of its removed messages before that. Finding the next one can take a scan,
+    /// so a removal leaves that to [`super::Store::first_of`].
+    pub(super) first: Cell<u64>,
+    pub(super) last: u64,
+    pub(super) count: u64,
+    /// Where the name starts in its page.
+    offset: u32,
+    length: u16,
+    is_released: bool,
+}
+
+#[derive(Debug, Default)]
+struct Page {
+    names: Arc<Vec<u8>>,
+    /// It still holds the name of a released ID.
+    has_released: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SubjectNames {
+    entries: Vec<Entry>,
+    pages: Vec<Page>,
+    /// The capacity of all pages.
+    page_bytes: usize,
+}
+
+impl SubjectNames {
+    /// Returns the number of IDs, including the unused ones.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    #[inline]
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    #[inline]
+    pub(super) fn entry_mut(&mut self, id: SubjectId) -> Option<&mut Entry> {
+        self.entries.get_mut(id as usize)
+    }
+
+    /// Returns an empty name for an unknown ID.
+    #[inline]
+    pub(super) fn name(&self, id: SubjectId) -> &[u8] {
+        let Some(entry) = self.entries.get(id as usize) else { return &[] };
+        &self.pages[id as usize / PAGE_IDS].names[entry.offset as usize..][..entry.length.into()]
+    }
+
+    /// Gives a name the next ID.
+    pub(super) fn push(&mut self, name: &[u8]) -> SubjectId {
+        let id = self.entries.len();
+        if id.is_multiple_of(PAGE_IDS) {
+            self.pages.push(Page::default());
+        }
+        let offset = self.change_page(id / PAGE_IDS, |names| {
+            let offset = push_name(names, name);
+            if (id + 1).is_multiple_of(PAGE_IDS) {
+                names.shrink_to_fit();
+            }
+            offset
+        });
+        self.entries.push(Entry { offset, length: name.len() as u16, ..Entry::default() });
+        id as SubjectId
+    }
+
+    /// Gives a name an unused ID.
+    pub(super) fn replace(&mut self, id: SubjectId, name: &[u8]) {
+        let (id, length) = (id as usize, name.len() as u16);
+        let offset = self.entries[id].offset;
+        let old = std::mem::replace(&mut self.entries[id], Entry { offset, length, ..Entry::default() });
+        self.change_page(id / PAGE_IDS, |names| {
+            let start = offset as usize;
+            names[start - LENGTH_BYTES..start].copy_from_slice(&length.to_le_bytes());
+            names.splice(start..start + usize::from(old.length), name.iter().copied());
+        });
+        if length != old.length {
+            let later = self.entries[id + 1..].iter_mut().take(PAGE_IDS - 1 - id % PAGE_IDS);
+            later.for_each(|entry| entry.offset = entry.offset + u32::from(length) - u32::from(old.length));
+        }
+    }
+
+    /// Marks an ID as unused. It keeps its name until it is replaced or saved.
+    pub(super) fn release(&mut self, id: SubjectId) {
+        self.entries[id as usize].is_released = true;
+        self.pages[id as usize / PAGE_IDS].has_released = true;
+    }
+
+    fn change_page<T>(&mut self, page: usize, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let names = &mut self.pages[page].names;
+        self.page_bytes -= names.capacity();
+        let result = change(Arc::make_mut(names));
+        self.page_bytes += names.capacity();
+        result
+    }
+
+    /// Writes all names in ID order. An unused ID has an empty one.
+    pub(super) fn save(&mut self, out: &mut Pieces) {
+        out.open().extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
+        for (page, entries) in self.pages.iter_mut().zip(self.entries.chunks_mut(PAGE_IDS)) {
+            if std::mem::take(&mut page.has_released) {
+                let mut names = Vec::with_capacity(page.names.len());
+                for entry in entries {
+                    entry.length = if entry.is_released { 0 } else { entry.length };
+                    entry.offset = push_name(&mut names, &page.names[entry.offset as usize..][..entry.length.into()]);
+                }
+                names.shrink_to_fit();
+                self.page_bytes = self.page_bytes - page.names.capacity() + names.capacity();
+                page.names = Arc::new(names);
+            }
+            out.share(&page.names);
+        }
+    }
+
+    pub(super) fn restore(rest: &mut Reader<'_>) -> Option<Self> {
+        let (mut names, count) = (Self::default(), rest.u32()? as usize);
+        names.entries.reserve(count.min(rest.0.len() / LENGTH_BYTES));
+        for _ in 0..count {
+            let length = rest.u16()?;
+            names.push(rest.bytes(length.into())?);
+        }
+        Some(names)
+    }
+
+    /// Returns about the bytes that `save` writes.
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    pub(super) fn footprint_bytes(&self) -> usize {
+        self.page_bytes + self.entries.capacity() * size_of::<Entry>() + self.pages.capacity() * size_of::<Page>()
+    }
+}
+
+/// Appends a name with its length, and returns where the name starts.
+fn push_name(names: &mut Vec<u8>, name: &[u8]) -> u32 {
+    names.extend_from_slice(&(name.len() as u16).to_le_bytes());
+    names.extend_from_slice(name);
+    (names.len() - name.len()) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn checkpoints_keep_the_names_of_their_time(
+            changes in prop::collection::vec((0..4_u8, any::<usize>(), "[a-z]{1,9}"), 0..200),
+        ) {
+            let (mut names, mut model, mut saved) = (SubjectNames::default(), Vec::<String>::new(), Vec::new());
+            for (kind, id, name) in changes {
+                let id = id % model.len().max(1);
+                match kind {
+                    0 if !model.is_empty() => {
+                        names.release(id as u32);
+                        model[id].clear();
+                    }
+                    1 if !model.is_empty() => {
+                        names.replace(id as u32, name.as_bytes());
+                        model[id] = name;
+                    }
+                    2 => {
+                        let mut pieces = Pieces::default();
+                        names.save(&mut pieces);
+                        saved.push((pieces, model.clone()));
+                    }
+                    _ => {
+                        prop_assert_eq!(names.push(name.as_bytes()) as usize, model.len());
+                        model.push(name);
+                    }
+                }
+                prop_assert!((0..).zip(&model).all(|(id, name)| name.is_empty() || names.name(id) == name.as_bytes()));
+                prop_assert_eq!(names.page_bytes, names.pages.iter().map(|page| page.names.capacity()).sum::<usize>());
+            }
+            for (pieces, model) in saved {
+                let restored = SubjectNames::restore(&mut Reader(&pieces.join(0))).unwrap();
+                prop_assert!((0..restored.len() as u32).map(|id| restored.name(id)).eq(model.iter().map(String::as_bytes)));
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Counts the work that a store does, so that a long job can stop after one step and let other streams run (ADR-0062).
+//!
+//! The unit is one look at a subject's name, which takes some tens of nanoseconds. The count depends on what is in
+//! memory, so it differs between replicas. It decides only where a job pauses, and never its result.
+
+use std::cell::Cell;
+
+use super::files::BlockStorage;
+use super::Store;
+
+/// The work of one step, which takes a few milliseconds.
+pub const STEP_WORK: u64 = 1 << 16;
+/// Reading an index from the page cache.
+pub(super) const LOAD_WORK: u64 = STEP_WORK / 4;
+/// Reading, checking or removing one message.
+pub(crate) const MESSAGE_WORK: u64 = 16;
+/// One search in the ordered subjects.
+pub(super) const SEEK_WORK: u64 = 16;
+/// This many slots of an index are compared with subject IDs for one unit.
+pub(super) const SLOTS_PER_UNIT: usize = 16;
+
+/// The count of work at which a step ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Step(u64);
+
+impl Step {
+    /// For a caller that cannot pause.
+    pub const UNLIMITED: Self = Self(u64::MAX);
+
+    pub(crate) fn extend(&mut self, work: u64) {
+        self.0 = self.0.saturating_add(work);
+    }
+}
+
+/// The job has done one step. Another call continues where it has stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Unfinished;
+
+/// All work since the store was opened.
+#[derive(Debug, Default)]
+pub(super) struct Work(Cell<u64>);
+
+impl Work {
+    #[inline]
+    pub(super) fn add(&self, work: u64) {
+        self.0.set(self.0.get() + work);
+    }
+
+    #[inline]
+    pub(super) fn left_in(&self, step: Step) -> u64 {
+        step.0.saturating_sub(self.0.get())
+    }
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Returns all work since the store was opened.
+    pub fn work(&self) -> u64 {
+        self.work.0.get()
+    }
+
+    /// Counts work that a caller has done for the store's messages.
+    #[inline]
+    pub(crate) fn add_work(&self, work: u64) {
+        self.work.add(work);
+    }
+
+    /// Begins a step that ends after so much work.
+    #[inline]
+    pub fn begin_step(&self, work: u64) -> Step {
+        Step(self.work().saturating_add(work))
+    }
+
+    /// Returns whether the caller should let others run.
+    #[inline]
+    pub(crate) fn has_done(&self, step: Step) -> bool {
+        self.work.left_in(step) == 0
+    }
+
+    /// Fails if the caller should let others run.
+    #[inline]
+    pub(crate) fn check_step(&self, step: Step) -> Result<(), Unfinished> {
+        (!self.has_done(step)).then_some(()).ok_or(Unfinished)
+    }
+}

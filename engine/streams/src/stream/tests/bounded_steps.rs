@@ -1,0 +1,207 @@
+//! No step of a stream grows with its messages, subjects or consumers. The tests count work, and measure no time.
+
+use serde_json::{json, Value};
+
+use super::{config, setup, Harness, SECOND};
+use crate::api::Command;
+use crate::entry::{EntryBuilder, InboundMessage};
+use crate::store::MemoryBlocks;
+use crate::stream::{Effects, InboundKind, Stream};
+
+const MESSAGES: u64 = 6000;
+const STEP: u64 = 2000;
+/// A step ends after the message or the attempt that has used it up.
+const STEP_MAX: u64 = STEP + 500;
+
+fn publishes(now_ns: i64, subjects: impl Iterator<Item = String>, headers: &str) -> EntryBuilder {
+    let (mut entry, mut run) = (EntryBuilder::new(now_ns), Vec::new());
+    let headers = if headers.is_empty() { String::new() } else { format!("NATS/1.0\r\n{headers}\r\n\r\n") };
+    for subject in subjects {
+        let (subject, headers) = (subject.as_bytes(), headers.as_bytes());
+        InboundMessage { subject, headers, ..InboundMessage::default() }.write(&mut run);
+    }
+    entry.push_publishes(&run);
+    entry
+}
+
+impl Harness {
+    /// Stores messages on the subjects `a.{number % groups}.{number / groups % members}`.
+    fn fill_groups(&mut self, groups: u64, members: u64, headers: &str) {
+        let subjects = (0..MESSAGES).map(|number| format!("a.{}.{}", number % groups, number / groups % members));
+        self.commit(publishes(self.now_ns, subjects, headers));
+    }
+
+    fn add_consumer(&mut self, name: &str, filter: &str, ack_policy: &str) {
+        let config =
+            json!({"ack_policy": ack_policy, "ack_wait": 30 * SECOND, "max_waiting": 4, "filter_subject": filter});
+        self.command(json!({"create_consumer": {"name": name, "config": config}})).unwrap();
+    }
+
+    fn entry_for(&mut self, command: Value) -> EntryBuilder {
+        let command: Command = serde_json::from_value(command).unwrap();
+        self.stream.submit_command(command, 77, self.now_ns, &mut self.out);
+        self.proposed()
+    }
+
+    fn proposed(&mut self) -> EntryBuilder {
+        let mut entry = EntryBuilder::new(self.now_ns);
+        entry.push_records(&std::mem::take(&mut self.out.propose));
+        entry
+    }
+
+    fn replay_log(&self, extra: Value) -> Stream<MemoryBlocks> {
+        let (mut follower, _) = Stream::open(setup(), config(extra), MemoryBlocks::default()).unwrap();
+        (1..).zip(&self.log).for_each(|(index, data)| follower.apply(index, data, &mut Effects::default()));
+        follower
+    }
+
+    /// Applies an entry in steps and returns their number. A follower that applies it at once must get the same state.
+    fn commit_in_steps(&mut self, entry: EntryBuilder, extra: Value) -> u64 {
+        let (data, mut steps) = (entry.into_bytes(), 0);
+        while steps == 0 || self.stream.is_busy() {
+            let (before, mut step) = (self.stream.store().work(), self.stream.store().begin_step(STEP));
+            match steps {
+                0 => self.stream.apply_within(&mut step, self.log.len() as u64 + 1, &data, &mut self.out),
+                _ => self.stream.continue_applying(step, &mut self.out),
+            }
+            let work = self.stream.store().work() - before;
+            assert!(work <= STEP_MAX + data.len() as u64, "step {steps} took {work}");
+            assert!(!self.stream.is_busy() || self.out.responses.is_empty() || self.out.responses[0].0 == 77);
+            steps += 1;
+        }
+        self.log.push(data);
+        assert_eq!(self.stream.replicated_state(), self.replay_log(extra).replicated_state());
+        assert_eq!((self.stream.store().check_invariants(), self.stream.check_consumer_invariants()), (Ok(()), Ok(())));
+        steps
+    }
+}
+
+#[test]
+fn purges_run_in_steps_and_respond_at_the_end() {
+    for (request, left) in [
+        (json!({"keep": 10}), 10),
+        (json!({"seq": 5001}), 1000),
+        (json!({"filter": "a.1.*"}), 3000),
+        (json!({"filter": "a.*.*", "keep": 7}), 7),
+        (json!({"filter": "a.0.>", "seq": 4001}), 4000),
+    ] {
+        let mut harness = Harness::new(json!({}));
+        harness.add_consumer("c", "a.1.*", "explicit");
+        harness.fill_groups(2, 2000, "");
+        assert_eq!(harness.fetch(r#"{"batch":5}"#).len(), 5);
+        let entry = harness.entry_for(json!({"purge": request}));
+        assert!(harness.commit_in_steps(entry, json!({})) > 10, "{request}");
+        assert_eq!(harness.stream.messages(), left, "{request}");
+        assert_eq!(json!(harness.out.responses.pop().unwrap().1.unwrap()), json!({"purged": MESSAGES - left}));
+    }
+}
+
+#[test]
+fn lower_limits_are_enforced_in_steps() {
+    for (limit, left) in [
+        (json!({"max_msgs": 10}), 10),
+        (json!({"max_bytes": 1}), 0),
+        (json!({"max_msgs_per_subject": 1}), 1000),
+        (json!({"max_age": SECOND}), 0),
+        (json!({"retention": "interest"}), 0),
+    ] {
+        let mut harness = Harness::new(json!({}));
+        harness.fill_groups(2, 500, "");
+        harness.now_ns += 2 * SECOND;
+        let entry = harness.entry_for(json!({"update": {"config": config(limit.clone())}}));
+        assert!(harness.commit_in_steps(entry, json!({})) > 10, "{limit}");
+        assert_eq!(harness.stream.messages(), left, "{limit}");
+    }
+}
+
+#[test]
+fn expiry_and_rollups_run_in_steps_before_the_next_message() {
+    let extra = json!({"allow_msg_ttl": true, "allow_rollup_hdrs": true});
+    for (stored, next, left) in [("Nats-TTL: 1s", "", 2), ("", "Nats-Rollup: sub", 1), ("", "Nats-Rollup: all", 1)] {
+        let mut harness = Harness::new(extra.clone());
+        harness.fill_groups(1, 1, stored);
+        let entry = publishes(harness.now_ns + 2 * SECOND, std::iter::repeat_n("a.0.0".to_string(), 2), next);
+        assert!(harness.commit_in_steps(entry, extra.clone()) > 10, "{stored}{next}");
+        assert_eq!(harness.seqs(), (MESSAGES + 3 - left..=MESSAGES + 2).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn interest_stream_releases_a_backlog_in_steps_and_ignores_an_idle_consumer() {
+    let extra = json!({"retention": "interest"});
+    let mut harness = Harness::new(extra.clone());
+    harness.add_consumer("away", "a.>", "explicit");
+    harness.add_consumer("idle", "a.none.*", "explicit");
+    harness.fill_groups(3, 3, "");
+    let entry = harness.entry_for(json!({"delete_consumer": {"name": "idle"}}));
+    assert_eq!((harness.commit_in_steps(entry, extra.clone()), harness.stream.messages()), (1, MESSAGES));
+    let entry = harness.entry_for(json!({"delete_consumer": {"name": "away"}}));
+    assert!(harness.commit_in_steps(entry, extra) > 10);
+    assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
+fn ack_of_all_messages_releases_them_in_steps() {
+    let extra = json!({"retention": "interest"});
+    let mut harness = Harness::new(extra.clone());
+    harness.add_consumer("c", "", "all");
+    harness.fill_groups(3, 3, "");
+    let last = harness.fetch(&json!({"batch": MESSAGES}).to_string()).pop().unwrap();
+    harness.ack(&last, "+ACK");
+    let entry = harness.proposed();
+    assert!(harness.commit_in_steps(entry, extra) > 10);
+    assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
+fn deadline_goes_with_its_message() {
+    let mut harness = Harness::new(json!({"allow_msg_ttl": true, "max_msgs_per_subject": 1}));
+    harness.fill_groups(2, 5, "Nats-TTL: 24h");
+    let deadlines = |harness: &mut Harness| {
+        let parts = harness.stream.replicated_state();
+        parts.iter().find(|part| part.name == "TTL deadlines").unwrap().bytes.len() / 16
+    };
+    assert_eq!(deadlines(&mut harness), 10);
+    harness.command(json!({"purge": {"keep": 3}})).unwrap();
+    assert_eq!(deadlines(&mut harness), 3);
+}
+
+#[test]
+fn new_leader_counts_nothing_again() {
+    let mut harness = Harness::new(json!({}));
+    harness.add_consumer("c", "a.*.1", "none");
+    (0..20).for_each(|number| harness.add_consumer(&format!("idle{number}"), &format!("a.*.none{number}"), "none"));
+    harness.fill_groups(3000, 2, "");
+    assert_eq!(harness.fetch(r#"{"batch":100}"#).len(), 100);
+    harness.advance(SECOND);
+    harness.stream = harness.replay_log(json!({}));
+    let before = harness.stream.store().work();
+    harness.stream.set_leader(true, harness.now_ns, &mut harness.out);
+    let views = harness.query(json!({"consumers": {}}));
+    assert_eq!(harness.stream.store().work() - before, 0);
+    let pending: Vec<_> = views.as_array().unwrap().iter().map(|view| view["num_pending"].as_u64().unwrap()).collect();
+    assert_eq!(pending, [&[2900][..], &[0; 20]].concat());
+}
+
+#[test]
+fn consumers_share_a_step_and_all_get_their_turn() {
+    let mut harness = Harness::new(json!({}));
+    harness.stream.set_step_work(STEP);
+    harness.fill_groups(3000, 2, "");
+    for number in 0..30 {
+        harness.add_consumer(&format!("c{number}"), "a.*.1", "none");
+        harness.inject(
+            InboundKind::Pull,
+            &format!("$JS.API.CONSUMER.MSG.NEXT.S.c{number}"),
+            &format!("to{number}"),
+            b"1",
+        );
+    }
+    while harness.stream.has_ready_consumers() {
+        let before = harness.stream.store().work();
+        harness.stream.deliver(harness.now_ns, &mut harness.out);
+        assert!(harness.stream.store().work() - before <= STEP_MAX);
+    }
+    let sent = harness.sent();
+    assert!(sent.len() == 30 && sent.iter().all(|message| message.1.contains(".1.3001.1.")), "{sent:?}");
+}
