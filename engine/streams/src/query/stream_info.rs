@@ -37,16 +37,12 @@ pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRe
     }
     let mut view = StreamView { state, ..StreamView::default() };
     if !request.subjects_filter.is_empty() {
-        let mut page = Vec::new();
-        for subject in store.subjects_matching(request.subjects_filter.as_bytes()) {
-            if view.total >= request.offset && view.total - request.offset < SUBJECTS_MAX {
-                page.push((String::from_utf8_lossy(subject.name()).into(), subject.count));
-            }
-            view.total += 1;
-        }
+        let wanted = request.offset..request.offset.saturating_add(SUBJECTS_MAX);
+        let (page, total) = store.page_of_subjects(request.subjects_filter.as_bytes(), wanted);
+        view.total = total;
         view.offset = request.offset.min(view.total);
         view.limit = if view.total == 0 { 0 } else { SUBJECTS_MAX };
-        view.state.subjects = page.into_iter().collect();
+        view.state.subjects = page.iter().map(|one| (String::from_utf8_lossy(one.name()).into(), one.count)).collect();
     }
     view
 }

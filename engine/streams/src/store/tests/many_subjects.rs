@@ -49,6 +49,11 @@ fn wildcards_cost_what_their_literal_tokens_select() {
     assert!(found == (Some(102), Some(5 * USERS), 5, 10) && work < 1000, "{found:?} took {work}");
     let (count, work) = measure(&store, || store.count(&mut Filter::new([b"k.>".as_slice()]), 2));
     assert_eq!((count, work), (5 * USERS - 1, 0));
+    for (filter, expected_total) in [("k.>", 5 * USERS), ("k.0.>", 5 * USERS / 2)] {
+        let (page, total) = store.page_of_subjects(filter.as_bytes(), 4..6);
+        let names: Vec<&[u8]> = page.iter().map(Subject::name).collect();
+        assert_eq!((names, total as u64), (vec![&b"k.0.u0.f4"[..], b"k.0.u10.f0"], expected_total));
+    }
 }
 
 #[test]
