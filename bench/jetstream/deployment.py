@@ -30,14 +30,15 @@ _HEALTH_PAUSE_S = 0.05
 class Deployment:
     """`nodes` servers at their defaults, or else `replicas`, in a directory of their own. Use as a context manager.
 
-    `config` is added to each server's configuration. With `monitored`, each has an HTTP port.
+    `config` is added to each server's configuration. With `monitored`, each has an HTTP port. Only `generate` needs
+    the `generator`.
     """
 
     def __init__(
         self,
         launch: LaunchSpec,
         *,
-        generator: Path,
+        generator: Path | None = None,
         replicas: int,
         nodes: int = 0,
         config: str = "",
@@ -90,6 +91,8 @@ class Deployment:
 
     def generate(self, load: Sequence[str], *, server: int = 0) -> Mapping[str, Any]:
         """Run the load generator against a server and return its report."""
+        if self._generator is None:
+            raise ValueError("this deployment has no load generator")
         pids = ",".join(map(str, self.processes()))
         command = [str(self._generator), *load, "--addr", self.server(server).address, "--server-pids", pids]
         return run_generator(command, _LOAD_SECONDS_MAX)
@@ -107,13 +110,19 @@ class Deployment:
         wait_quiet(self.processes())
         os.sync()
 
+    def fetch(self, number: int, path: str, timeout_s: float) -> bytes:
+        """Return a monitoring page of a monitored server. Raise OSError unless its status is ok."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://{HOST}:{self._http_ports[number]}{path}", timeout=timeout_s) as response:
+            return bytes(response.read())
+
     def wait_healthy(self, number: int, seconds_max: float) -> None:
         """Wait until `/healthz` of a monitored server is ok."""
-        url, end = f"http://{HOST}:{self._http_ports[number]}/healthz", time.monotonic() + seconds_max
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        end = time.monotonic() + seconds_max
         while (left_s := end - time.monotonic()) > 0:
             asked = time.monotonic()
-            with contextlib.suppress(OSError), opener.open(url, timeout=left_s):
+            with contextlib.suppress(OSError):
+                self.fetch(number, "/healthz", left_s)
                 return
             # A check of many streams is expensive. Leave the server at least half of the time.
             time.sleep(max(_HEALTH_PAUSE_S, min(time.monotonic() - asked, 1.0)))

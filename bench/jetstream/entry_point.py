@@ -7,7 +7,7 @@ import contextlib
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from bench.kit.prerequisites import find_nats_server, our_command
@@ -30,11 +30,14 @@ def positive(text: str) -> int:
 
 
 @contextlib.contextmanager
-def launches(only: str | None) -> Iterator[list[LaunchSpec]]:
-    """Yield how to start both servers, or only the named one, in a temporary directory."""
+def launches(only: str | None, *, ours: Sequence[str] = ()) -> Iterator[list[LaunchSpec]]:
+    """Yield how to start both servers, or only the named one, in a temporary directory.
+
+    `ours` replaces the command that starts natsfleet, which is then not rebuilt.
+    """
     # Exit cleanly on SIGTERM, so that the servers are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    commands = {"ours": our_command(), "theirs": (str(find_nats_server()),)}
+    commands = {"ours": tuple(ours) or our_command(), "theirs": (str(find_nats_server()),)}
     with tempfile.TemporaryDirectory(prefix="natsfleet-bench-") as directory:
         yield [
             LaunchSpec(label=label, command=command, directory=Path(directory))

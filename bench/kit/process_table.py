@@ -102,6 +102,12 @@ def disk_read_bytes(pids: Iterable[int]) -> int:
     return sum(int(line.split()[1]) for line in lines if line.startswith("read_bytes:"))
 
 
+def disk_written_bytes(pids: Iterable[int]) -> int:
+    """Return how much the processes have written to files, including what is still only in the page cache."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+
+
 def resident_bytes(pids: Iterable[int]) -> int:
     """Return the total resident set size of the processes, which is much cheaper to read than their PSS."""
     return os.sysconf("SC_PAGESIZE") * sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids)

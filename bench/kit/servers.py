@@ -132,12 +132,12 @@ class Server:
         """Return the PIDs in the server's process tree."""
         return process_table.process_tree(self._process.pid)
 
-    def stop(self) -> None:
+    def stop(self, seconds_max: float = STOP_SECONDS_MAX) -> None:
         """Send SIGTERM, wait, then kill any remaining processes."""
         if self.alive():
             self._process.send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(STOP_SECONDS_MAX)
+                self._process.wait(seconds_max)
         # The process group belongs to this server and exists only while one of its processes does.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
