@@ -1,0 +1,117 @@
+"""Measures what the servers spend on an action, and how long another account waits meanwhile."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from bench.kit import process_table
+from bench.shapes.nodes import GroupKind, Nodes
+from bench.shapes.probe import Probe
+from bench.shapes.results import EXTRA_WAIT_MAX_S, Figures
+
+_REPEAT_SECONDS = 0.2
+_QUIET_INTERVAL_S = 0.05
+_QUIET_CORES = 0.1
+# The share by which the deducted idle CPU time is taken to vary.
+_IDLE_VARIATION = 0.25
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Usage:
+    at: float
+    cpu_s: float
+    written_bytes: int
+
+
+class Meter:
+    """Measures the idle servers for `idle_s` when it is created, and deducts their rates from all later figures."""
+
+    def __init__(self, nodes: Nodes, probe: Probe, *, idle_s: float, settle_s: float) -> None:
+        self._nodes = nodes
+        self._probe = probe
+        self._settle_s = settle_s
+        self.figures: Figures | None = None
+        """The figures of the latest measurement, even if it failed."""
+        self._pids = nodes.deployment.processes()
+        probe.take()
+        self._wait_served()
+        probe.take()
+        before = self._read_usage()
+        intervals = math.ceil(idle_s / _QUIET_INTERVAL_S)
+        busiest = max(process_table.busy_cores(self._pids, _QUIET_INTERVAL_S) for _ in range(intervals))
+        after = self._read_usage()
+        self._quiet_cores = busiest + _QUIET_CORES
+        self._idle_wait_s = probe.take().longest_s
+        self._idle_cores = (after.cpu_s - before.cpu_s) / (after.at - before.at)
+        self._idle_bytes_per_s = (after.written_bytes - before.written_bytes) / (after.at - before.at)
+
+    def measure(self, action: Callable[[int], object], *, times: int, elects: Collection[GroupKind]) -> int:
+        """Call `action` with 0, 1 and so on, up to `times` times or for a short period. Return the number of calls.
+
+        The measurement lasts until the servers are quiet again, so it includes deferred work.
+        """
+        nodes = self._nodes
+        self._pids = nodes.deployment.processes()
+        is_whole = all(server.alive() for server in nodes.deployment.servers)
+        groups = nodes.list_groups() if is_whole else []
+        terms = nodes.read_terms(groups)
+        if is_whole:
+            self._wait_served()
+            self._wait_quiet()
+        self._probe.take()
+        before, calls, ended, is_quiet = self._read_usage(), 0, None, False
+        try:
+            while calls < times and (not calls or time.monotonic() - before.at < _REPEAT_SECONDS):
+                calls += 1
+                action(calls - 1)
+            ended = time.monotonic()
+            if not is_whole:
+                self._pids = nodes.deployment.processes()  # the action has started a node
+            is_quiet = self._wait_quiet()
+        finally:
+            after = self._read_usage()
+            wait_s = self._wait_served() if ended else self._probe.take().longest_s
+            elapsed_s, elected = after.at - before.at, set[GroupKind]()
+            # After a failure the servers may not respond, and that failure is the one to report.
+            with contextlib.nullcontext() if ended else contextlib.suppress(OSError):
+                elected = {g.kind for g, term in nodes.read_terms(groups).items() if term > terms[g]} - {*elects}
+            written_bytes = after.written_bytes - before.written_bytes - self._idle_bytes_per_s * elapsed_s
+            self.figures = Figures(
+                repetitions=calls,
+                seconds=((ended or after.at) - before.at) / calls,
+                cpu_s=max(after.cpu_s - before.cpu_s - self._idle_cores * elapsed_s, 0.0) / calls,
+                cpu_noise_s=self._idle_cores * elapsed_s * _IDLE_VARIATION / calls,
+                written_bytes=max(written_bytes, 0.0) / calls,
+                memory_bytes=process_table.proportional_bytes(self._pids),
+                wait_s=wait_s,
+                idle_wait_s=self._idle_wait_s,
+                elections=tuple(sorted(elected)),
+                is_still_busy=bool(ended) and not is_quiet,
+            )
+        return calls
+
+    def _read_usage(self) -> _Usage:
+        pids = self._pids
+        cpu_s, written_bytes = process_table.cpu_seconds(pids), process_table.disk_written_bytes(pids)
+        return _Usage(at=time.monotonic(), cpu_s=cpu_s, written_bytes=written_bytes)
+
+    def _wait_quiet(self) -> bool:
+        end = time.monotonic() + self._settle_s
+        while process_table.busy_cores(self._pids, _QUIET_INTERVAL_S) > self._quiet_cores:
+            if time.monotonic() > end:
+                return False
+        return True
+
+    def _wait_served(self) -> float:
+        """Wait until no long wait of the other account is open, and return its longest wait since the last call."""
+        longest_s, end = 0.0, time.monotonic() + self._nodes.timeout_s
+        while True:
+            waits = self._probe.take()
+            longest_s = max(longest_s, waits.longest_s)
+            if waits.open_s < EXTRA_WAIT_MAX_S / 2 or time.monotonic() > end:
+                return longest_s
+            time.sleep(_QUIET_INTERVAL_S)

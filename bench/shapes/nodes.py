@@ -1,0 +1,156 @@
+"""The servers under measurement: their accounts, their Raft terms, and a saved copy of their stores."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import urllib.error
+import urllib.parse
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Literal, TypeAlias
+
+import msgspec
+
+from bench.jetstream.deployment import Deployment
+from bench.kit.servers import LaunchSpec, Server
+from bench.shapes import probe
+from bench.shapes.answers import WrongAnswerError
+from bench.shapes.connection import Connection
+from bench.shapes.shapes import STREAM
+
+ACCOUNT, USER, SYSTEM_USER = "SHAPED", "shaped", "system"
+_OTHER_ACCOUNT, _SYSTEM_ACCOUNT = "OTHER", "SYS"
+_CONFIG = f"""accounts {{
+  {ACCOUNT} {{ jetstream: enabled, users: [ {{ user: {USER}, password: {USER} }} ] }}
+  {_OTHER_ACCOUNT} {{ jetstream: enabled, users: [ {{ user: {probe.USER}, password: {probe.USER} }} ] }}
+  {_SYSTEM_ACCOUNT} {{ users: [ {{ user: {SYSTEM_USER}, password: {SYSTEM_USER} }} ] }}
+}}
+system_account: {_SYSTEM_ACCOUNT}
+no_auth_user: {USER}
+"""
+_OTHER_STREAMS = ("P0", "P1", "P2", "P3")
+_META_GROUP = "_meta_"
+
+GroupKind: TypeAlias = Literal["meta", "stream", "other"]
+"""The meta group, the group of the measured stream, or those of the other account."""
+
+
+class RaftGroup(msgspec.Struct, frozen=True):
+    """A Raft group, by the names that `/raftz` uses."""
+
+    kind: GroupKind
+    account: str
+    name: str
+
+
+class _RaftStatus(msgspec.Struct, frozen=True):
+    term: int = 0
+
+
+class Nodes:
+    """One server, or a cluster of `replicas`, with the other account's streams. Use as a context manager."""
+
+    def __init__(self, launch: LaunchSpec, *, replicas: int, timeout_s: float) -> None:
+        self.replicas = replicas
+        self.timeout_s = timeout_s
+        self._groups: list[RaftGroup] = []
+        with contextlib.ExitStack() as stack:
+            self.deployment = stack.enter_context(Deployment(launch, replicas=replicas, config=_CONFIG, monitored=True))
+            self._create_other_streams()
+            self._cleanup = stack.pop_all()
+        self._saved = self.deployment.directory / "saved"
+
+    def __enter__(self) -> Nodes:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cleanup.close()
+
+    def connect(self, user: str = USER, *, node: int = 0) -> Connection:
+        """Connect to a node."""
+        return Connection(self.deployment.server(node).load_port, user=user, timeout_s=self.timeout_s)
+
+    def named(self, name: str) -> Server:
+        """Return the member of the cluster that has this name."""
+        return self.deployment.server(int(name.removeprefix("n")))
+
+    def probe_targets(self) -> list[probe.Target]:
+        """Return the other account's requests."""
+        return probe.list_targets([server.load_port for server in self.deployment.servers], _OTHER_STREAMS)
+
+    def save(self) -> None:
+        """Stop the servers, copy their stores, and start them again."""
+        for server in self.deployment.servers:
+            server.stop(self.timeout_s)
+        shutil.copytree(self.deployment.store, self._saved)
+        self._start()
+
+    def restore(self) -> None:
+        """Kill the servers, and start them on the stores that `save` copied."""
+        self._discard_stores()
+        shutil.copytree(self._saved, self.deployment.store)
+        self._start()
+
+    def wipe(self) -> None:
+        """Kill the servers, and start them on stores that have only the other account's streams."""
+        self._discard_stores()
+        self._start()
+        self._create_other_streams()
+
+    def list_groups(self) -> list[RaftGroup]:
+        """Return the groups whose elections count, which are none without a cluster."""
+        if self.replicas == 1:
+            return []
+        groups = [RaftGroup("meta", _SYSTEM_ACCOUNT, _META_GROUP), *self._groups]
+        with self.connect() as connection, contextlib.suppress(WrongAnswerError):  # the stream may not exist
+            groups.append(RaftGroup("stream", ACCOUNT, connection.call(f"STREAM.INFO.{STREAM}").cluster.raft_group))
+        return groups
+
+    def read_terms(self, groups: list[RaftGroup]) -> Mapping[RaftGroup, int]:
+        """Return the highest term that a running node has for each group, or 0 if none has the group."""
+        running = [number for number, server in enumerate(self.deployment.servers) if server.alive()]
+        return {group: max((self._read_term(number, group) for number in running), default=0) for group in groups}
+
+    def _read_term(self, number: int, group: RaftGroup) -> int:
+        query = urllib.parse.urlencode({"acc": group.account, "group": group.name})
+        try:
+            page = self.deployment.fetch(number, f"/raftz?{query}", self.timeout_s)
+        except urllib.error.HTTPError as error:
+            if error.code == HTTPStatus.NOT_FOUND:
+                return 0
+            raise
+        accounts = msgspec.json.decode(page, type=dict[str, dict[str, _RaftStatus]])
+        return max((groups[group.name].term for groups in accounts.values() if group.name in groups), default=0)
+
+    def _start(self) -> None:
+        for server in self.deployment.servers:
+            server.start(self.timeout_s)
+        for number in range(self.replicas):
+            self.deployment.wait_healthy(number, self.timeout_s)
+
+    def _discard_stores(self) -> None:
+        for server in self.deployment.servers:
+            server.kill()
+        shutil.rmtree(self.deployment.store)
+
+    def _create_other_streams(self) -> None:
+        with self.connect(probe.USER) as connection:
+            for name in _OTHER_STREAMS:
+                connection.poll(f"STREAM.CREATE.{name}", fields={"name": name, "num_replicas": self.replicas})
+        self._spread_other_leaders()
+
+    def _spread_other_leaders(self) -> None:
+        """Let every node lead one of the other account's streams, so that a stall of any node shows."""
+        if self.replicas == 1:
+            return
+        self._groups = []
+        with self.connect(probe.USER) as connection:
+            for number, name in enumerate(_OTHER_STREAMS):
+                wanted, call = f"n{number % self.replicas}", f"STREAM.INFO.{name}"
+                while (
+                    group := connection.poll(call, lambda i: i.cluster.is_complete(self.replicas)).cluster
+                ).leader != wanted:
+                    with contextlib.suppress(WrongAnswerError):
+                        connection.call(f"STREAM.LEADER.STEPDOWN.{name}", {"placement": {"preferred": wanted}})
+                self._groups.append(RaftGroup("other", _OTHER_ACCOUNT, group.raft_group))

@@ -1,0 +1,1 @@
+"""The operations of the benchmark, one module for each family."""

@@ -1,0 +1,148 @@
+"""Runs operations against one shape on one server."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from bench.jetstream.deployment import FAILURES
+from bench.kit.servers import LaunchSpec
+from bench.shapes.answers import WrongAnswerError
+from bench.shapes.meter import Meter
+from bench.shapes.nodes import Nodes
+from bench.shapes.operations.operation import Effect, Operation, Trial
+from bench.shapes.probe import Probe
+from bench.shapes.results import Cell, Figures
+from bench.shapes.shapes import SHAPES
+from bench.shapes.stream import StreamClient
+
+FILL = "fill"
+_FAILURES = (*FAILURES, WrongAnswerError)
+_FILL_TIMEOUTS = 10
+_PROBLEM_CHARACTERS_MAX = 400
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """What to measure. Each phase of an operation gets `timeout_s`, and its deferred work gets `settle_s`."""
+
+    shape: str
+    scale: float
+    replicas: int
+    operations: Sequence[Operation]
+    timeout_s: float
+    settle_s: float
+    idle_s: float = 1.0
+
+
+def measure(launch: LaunchSpec, plan: Plan) -> Iterator[Cell]:
+    """Yield a cell for filling the stream, and then one for each operation that applies, even if it fails."""
+    operations = [
+        each
+        for each in plan.operations
+        if (plan.replicas > 1 or not each.needs_cluster) and (launch.label == "ours" or not each.is_ours_only)
+    ]
+
+    def cell(operation: str, figures: Figures | None, problem: str) -> Cell:
+        return Cell(
+            shape=plan.shape,
+            scale=plan.scale,
+            replicas=plan.replicas,
+            operation=operation,
+            server=launch.label,
+            figures=figures,
+            problem=problem,
+        )
+
+    with contextlib.ExitStack() as stack:
+        run = None
+        try:
+            nodes = stack.enter_context(Nodes(launch, replicas=plan.replicas, timeout_s=plan.timeout_s))
+            probe = stack.enter_context(Probe(nodes.probe_targets()))
+            run = _Run(plan, nodes, Meter(nodes, probe, idle_s=plan.idle_s, settle_s=plan.settle_s))
+            problem = _attempt(run.fill)
+        except _FAILURES as failure:
+            problem = _describe(failure)
+        yield cell(FILL, run.take_figures() if run else None, problem)
+        for operation in operations:
+            if run is None or problem:
+                yield cell(operation.name, None, "not run, because the stream could not be filled")
+            else:
+                own_problem = run.attempt(operation)
+                yield cell(operation.name, run.take_figures(), own_problem)
+
+
+class _Run:
+    """Knows what earlier operations have left behind, and puts the shape back when the next one needs it.
+
+    A single server starts from a copy of its store. A cluster is filled again, because natsfleet's nodes would notice
+    the copies and recover as they do from a lost quorum.
+    """
+
+    def __init__(self, plan: Plan, nodes: Nodes, meter: Meter) -> None:
+        self._shape = SHAPES[plan.shape](plan.scale)
+        self._nodes = nodes
+        self._meter = meter
+        self._pending: Sequence[str] = ()
+        self._left = Effect.NONE
+
+    def fill(self) -> None:
+        with self._trial() as trial:
+            trial.once(lambda: self._build(trial))
+        if self._nodes.replicas == 1:
+            self._nodes.save()
+
+    def attempt(self, operation: Operation) -> str:
+        problem = _attempt(lambda: self._run(operation))
+        self._left = Effect.NODES if problem else max(self._left, operation.effect)
+        return problem
+
+    def take_figures(self) -> Figures | None:
+        figures, self._meter.figures = self._meter.figures, None
+        return figures
+
+    def _run(self, operation: Operation) -> None:
+        if self._left is not Effect.NONE and not self._left is operation.effect is Effect.SMALL:
+            self._put_back()
+            self._left = Effect.NONE
+        with self._trial() as trial:
+            trial.stream.wait_replicated()
+            trial.stream.wait_consumers()
+            operation.run(trial)
+
+    def _put_back(self) -> None:
+        if self._nodes.replicas == 1:
+            self._nodes.restore()
+            return
+        if self._left is Effect.NODES:
+            self._nodes.wipe()
+        with self._trial() as trial:
+            for name in trial.connection.poll("STREAM.NAMES").listed_streams:
+                trial.stream.delete(msgspec.json.decode(name, type=str))
+            self._build(trial)
+
+    def _build(self, trial: Trial) -> None:
+        trial.connection.allow(self._nodes.timeout_s * _FILL_TIMEOUTS)
+        self._pending = trial.stream.build()
+
+    @contextlib.contextmanager
+    def _trial(self) -> Iterator[Trial]:
+        with self._nodes.connect() as connection:
+            stream = StreamClient(connection=connection, shape=self._shape, replicas=self._nodes.replicas)
+            yield Trial(stream=stream, nodes=self._nodes, meter=self._meter, pending=self._pending)
+
+
+def _attempt(step: Callable[[], None]) -> str:
+    try:
+        step()
+    except _FAILURES as failure:
+        return _describe(failure)
+    return ""
+
+
+def _describe(failure: Exception) -> str:
+    kind = "timeout" if isinstance(failure, TimeoutError) else "error"
+    return f"{kind}: {' '.join(str(failure).split())}"[:_PROBLEM_CHARACTERS_MAX]
