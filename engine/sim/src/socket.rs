@@ -135,9 +135,11 @@ impl SimSocket {
         if output.len() != conn.pending() && !closed_as_slow {
             return Err(format!("{} bytes are pending, but the buffers hold {}", conn.pending(), output.len()));
         }
-        if output.is_empty() && !self.pending.is_empty() && conn.closing().is_some() {
-            // Over the pending limit, a closing connection may lose its final output.
+        let is_cut = conn.out().is_empty() && output.len() < self.pending.len() && self.pending.starts_with(&output);
+        if is_cut && conn.closing().is_some() {
+            // Over the pending limit, a closing connection may lose its output, except for what an I/O thread holds.
             self.discard_output();
+            self.pending.clone_from(&output);
             self.output_dropped = true;
         }
         let Some(new) = output.strip_prefix(self.pending.as_slice()) else {
@@ -151,6 +153,12 @@ impl SimSocket {
         self.frames.extend(frames);
         self.pending = output;
         Ok(())
+    }
+
+    /// Accepts the absence of a closing connection's last `bytes` of output if they exceed `pending_max`. `capture`
+    /// cannot see that loss while an I/O thread holds all earlier output.
+    pub fn allow_final_overflow(&mut self, bytes: usize, pending_max: usize) {
+        self.output_dropped |= self.frames.is_empty() && self.pending.len() + bytes > pending_max;
     }
 
     /// Returns the pending bytes before the operation that made this client a slow consumer.

@@ -48,6 +48,10 @@ impl World {
             let slow = world.closed.get(&cid).is_some_and(|end| is_slow(end.reason));
             slow || world.sockets.get(&cid).is_some_and(|socket| socket.output_dropped)
         };
+        if plan.closes {
+            let before: usize = plan.before.iter().map(Vec::len).sum();
+            self.allow_final_overflow(cid, before + plan.after.iter().map(Vec::len).max().unwrap_or(0));
+        }
         for frame in &plan.before {
             self.expect_frame(cid, &[frame])?;
         }
@@ -116,6 +120,13 @@ impl World {
             self.check_closed()?;
         }
         Ok(())
+    }
+
+    /// Lets a connection that was closed lose its last `bytes` of output if they exceed its pending limit.
+    pub(super) fn allow_final_overflow(&mut self, cid: u64, bytes: usize) {
+        if let Some(socket) = self.sockets.get_mut(&cid).filter(|_| self.closed.contains_key(&cid)) {
+            socket.allow_final_overflow(bytes, self.settings.pending_max);
+        }
     }
 
     /// Checks that a connection's next frame is one of `any`.

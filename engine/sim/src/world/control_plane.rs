@@ -42,6 +42,7 @@ impl World {
     fn after_command(&mut self, cid: u64, mut expected: Vec<Vec<u8>>) -> CheckResult {
         self.collect_events()?;
         self.capture(&[])?;
+        self.allow_final_overflow(cid, expected.iter().map(Vec::len).sum());
         let slow = self.closed.get(&cid).is_some_and(|end| is_slow(end.reason));
         if let Some(socket) = self.sockets.get_mut(&cid).filter(|socket| !slow && !socket.output_dropped) {
             while let Some(frame) = socket.frames.pop_front() {
