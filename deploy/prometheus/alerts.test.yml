@@ -66,6 +66,16 @@ tests:
             exp_annotations: {summary: "The router process of n1:8222 had an internal error; the log has the traceback.", runbook: "docs/runbook.md#internalerror"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_long_step_seconds_total{instance="n1:8222", role="jetstream", thread="stream_worker"}', values: 0x10 0.5x29 5x20}
+    alert_rule_test:
+      - {alertname: NatsfleetLongSteps, eval_time: 19m}
+      - alertname: NatsfleetLongSteps
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222", role: "jetstream", thread: "stream_worker"}
+            exp_annotations: {summary: "The stream_worker thread in the jetstream process of n1:8222 ran long steps; see the log.", runbook: "docs/runbook.md#longsteps"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_jetstream_meta_quorum{instance="n1:8222"}', values: 1x20 0x40}
     alert_rule_test:
       - {alertname: NatsfleetMetaQuorumLost, eval_time: 19m}

@@ -45,6 +45,12 @@ groups:
         annotations:
           summary: "The {{ $labels.role }} process of {{ $labels.instance }} had an internal error; the log has the traceback."
           runbook: docs/runbook.md#internalerror
+      - alert: NatsfleetLongSteps
+        expr: increase(natsfleet_long_step_seconds_total[15m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.thread }} thread in the {{ $labels.role }} process of {{ $labels.instance }} ran long steps; see the log."
+          runbook: docs/runbook.md#longsteps
       - alert: NatsfleetMetaQuorumLost
         expr: natsfleet_jetstream_meta_quorum == 0
         for: 30s

@@ -53,9 +53,11 @@ from services.shared.process.control import (
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
+from services.shared.process.stall_detector import StallDetector
+from services.shared.process.step_reports import StepCount
 from services.shared.system.server_info import server_info
 from services.shared.telemetry.boundary import report_internal_error
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, META_GROUP
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP
 
 EVENTS_MAX: Final = 64
 """Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
@@ -114,6 +116,7 @@ class JetStreamService:
         with self._scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_events, nursery, name="events")
+                self._start_stall_detector(nursery)
                 nursery.start_soon(self._core.disk_stalls.run)
                 self._start_clustering(nursery)
                 self._start_loading_accounts(nursery)
@@ -134,7 +137,16 @@ class JetStreamService:
         if (system := self._core.publisher.system) is not None:
             self._core.resources.engine.publish([Message(system, INTERNAL_ERRORS.encode(), JETSTREAM_ROLE.encode())])
 
+    def _count_long_step(self, count: StepCount) -> None:
+        if (system := self._core.publisher.system) is not None:
+            self._core.resources.engine.publish([Message(system, LONG_STEPS.encode(), count.encode(JETSTREAM_ROLE))])
+
     # Startup.
+
+    def _start_stall_detector(self, nursery: trio.Nursery) -> None:
+        log, find_stream = self._core.resources.log, self._core.registry.describe_group
+        detector = StallDetector(log, self._channel, count=self._count_long_step, find_stream=find_stream)
+        nursery.start_soon(detector.run, self._plan.options.fleet.long_step_ns, name="stall detector")
 
     def _start_clustering(self, nursery: trio.Nursery) -> None:
         core = self._core

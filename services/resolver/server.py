@@ -41,11 +41,12 @@ from services.shared.process.control import (
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RESOLVER_ROLE, RolePlan
+from services.shared.process.stall_detector import StallDetector
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About, Logger
-from services.shared.wire.internal_subjects import INTERNAL_ERRORS
+from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -146,6 +147,12 @@ class Resolver:
             return 1
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            detector = StallDetector(
+                self._log,
+                self._channel,
+                count=lambda count: self._link.publish(LONG_STEPS, count.encode(RESOLVER_ROLE)),
+            )
+            nursery.start_soon(detector.run, self._options.fleet.long_step_ns, name="stall detector")
             nursery.start_soon(self._link.run, self._on_messages)
             if self._relay is not None:
                 nursery.start_soon(self._relay.run)

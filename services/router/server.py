@@ -47,6 +47,7 @@ from services.shared.process.control import (
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
+from services.shared.process.stall_detector import StallDetector
 
 if TYPE_CHECKING:
     from services.router.cluster.shared_accounts import SharedAccounts
@@ -170,6 +171,8 @@ class Router:
         self._leafnodes.apply(leaf_config)
         if enabled_mqtt(options) is not None:
             self._start_mqtt()
+        detector = StallDetector(self._core.log, self._channel, count=self._system.long_steps.count_own)
+        nursery.start_soon(detector.run, options.fleet.long_step_ns, name="stall detector")
         nursery.start_soon(self._dispatcher.run, name="events")
         nursery.start_soon(self._start_listeners, handshakers)
         if self._channel is not None:

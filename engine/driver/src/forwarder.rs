@@ -11,6 +11,7 @@ use natsfleet_core::monitoring::Event;
 
 use crate::event_loop::shared::Shared;
 use crate::event_loop::{EventLoop, SharedLoop};
+use crate::steps::{self, SharedThread};
 
 /// The stack of a thread that runs an event loop. Matching recurses once per token, and a subject may have thousands.
 pub const STACK_BYTES: usize = 32 << 20;
@@ -34,6 +35,7 @@ impl Forwarder {
         let thread =
             std::thread::Builder::new().name("nf-forward".into()).stack_size(STACK_BYTES).spawn(move || {
                 crate::sys::request_short_time_slice();
+                steps::watch_this_thread(SharedThread::Forwarding);
                 // A broken invariant must not leave clients hanging on a process that no longer forwards.
                 if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| event_loop.run())).is_err() {
                     std::process::abort();

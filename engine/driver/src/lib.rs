@@ -3,7 +3,7 @@
 //! A forwarding thread owns one core `Engine` and the sockets of its connections. The control plane sends commands and
 //! receives events through `Forwarder`. Each direction has its own wake-up descriptor.
 //!
-//! A module imports only those to its right, and `allocator` and `sys`:
+//! A module imports only those to its right, and `allocator`, `steps` and `sys`:
 //!
 //! ```text
 //! forwarder > event_loop > net > transport > tls
@@ -13,6 +13,7 @@ pub mod allocator;
 mod event_loop;
 mod forwarder;
 mod net;
+pub mod steps;
 pub mod sys;
 pub mod tls;
 mod transport;

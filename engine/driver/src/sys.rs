@@ -332,3 +332,37 @@ pub fn lower_thread_priority(steps: i32) {
     // If this fails, the priority stays as it is.
     _ = rustix::process::nice(steps);
 }
+
+/// Lets other threads read a thread's CPU time and scheduler state.
+pub struct ThreadClock {
+    clock: Option<libc::clockid_t>,
+    stat_path: Option<std::path::PathBuf>,
+}
+
+impl ThreadClock {
+    /// Returns the clock of the calling thread.
+    pub fn current() -> Self {
+        let mut clock = 0;
+        // SAFETY: the calling thread is alive, and the call writes one integer.
+        let has_clock = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut clock) } == 0;
+        // The thread's own ID would be wrong if /proc belongs to another PID namespace.
+        let directory = std::fs::canonicalize("/proc/thread-self").ok();
+        Self { clock: has_clock.then_some(clock), stat_path: directory.map(|directory| directory.join("stat")) }
+    }
+
+    /// Returns the thread's CPU time, or `None` once it has exited.
+    pub fn cpu_ns(&self) -> Option<u64> {
+        // SAFETY: timespec has only integer fields.
+        let mut time: libc::timespec = unsafe { std::mem::zeroed() };
+        // SAFETY: the call writes one timespec, and fails for a clock that no longer exists.
+        let is_read = unsafe { libc::clock_gettime(self.clock?, &mut time) } == 0;
+        is_read.then(|| time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    }
+
+    /// Returns true if the thread is running or waits for a CPU, and false if it sleeps or the system does not tell.
+    pub fn is_runnable(&self) -> bool {
+        let stat = self.stat_path.as_ref().and_then(|path| std::fs::read(path).ok()).unwrap_or_default();
+        // The state follows the thread's name, which is in parentheses.
+        stat.rsplit(|&byte| byte == b')').next().is_some_and(|fields| fields.starts_with(b" R"))
+    }
+}

@@ -6,6 +6,7 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use natsfleet_driver::steps::{self, SharedThread};
 use natsfleet_driver::{Forwarder, STACK_BYTES};
 use natsfleet_streams::api::{Command, Query};
 use natsfleet_streams::raft::PeerId;
@@ -45,6 +46,7 @@ impl Streams {
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
         let thread =
             std::thread::Builder::new().name("nf-streams".into()).stack_size(STACK_BYTES).spawn(move || {
+                steps::watch_this_thread(SharedThread::StreamWorker);
                 // Abort on panic rather than serve from inconsistent state.
                 if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
                     std::process::abort();
@@ -91,6 +93,11 @@ impl Streams {
     /// Returns for how long a slow or hung disk has been delaying the worker. Does not wait for the worker.
     pub fn stalled_ns(&self) -> u64 {
         self.stall_gauge.stalled_ns()
+    }
+
+    /// Returns for how long the worker has been in its current iteration. Does not wait for the worker.
+    pub fn busy_ns(&self) -> u64 {
+        self.stall_gauge.busy_ns()
     }
 
     /// Returns a descriptor that is readable while events are pending.

@@ -773,3 +773,40 @@ impl ToPy for archives::Summary {
 impl FromPy for certificates::CertificatePair {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { chain, key })) }
 }
+impl ToPy for long_steps::Activity {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self::Other => "other".to_py(py),
+        Self::Task => "task".to_py(py),
+        Self::Forward => "forward".to_py(py),
+        Self::Command => "command".to_py(py),
+        Self::Timers => "timers".to_py(py),
+        Self::Publish => "publish".to_py(py),
+        Self::ConsumerInput => "consumer_input".to_py(py),
+        Self::Raft => "raft".to_py(py),
+        Self::Apply => "apply".to_py(py),
+        Self::Deliver => "deliver".to_py(py),
+        Self::Query => "query".to_py(py),
+        Self::DirectGet => "direct_get".to_py(py),
+        Self::Checkpoint => "checkpoint".to_py(py),
+        Self::Open => "open".to_py(py),
+        Self::Remove => "remove".to_py(py),
+        Self::RoleChange => "role_change".to_py(py),
+        Self::Repair => "repair".to_py(py),
+        Self::Scrub => "scrub".to_py(py),
+        Self::Snapshot => "snapshot".to_py(py),
+        Self::Backup => "backup".to_py(py),
+        Self::Maintenance => "maintenance".to_py(py),
+    } }
+}
+impl ToPy for long_steps::LongStep {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self { thread, activity, group, task, elapsed_ns, cpu_ns, blocked_ns, reported_ns, is_running } => instance!(py, long_steps.LongStep(thread, activity, group, task, elapsed_ns, cpu_ns, blocked_ns, reported_ns, is_running)),
+    } }
+}
+impl ToPy for long_steps::SharedThread {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
+        Self::ControlPlane => "control_plane".to_py(py),
+        Self::Forwarding => "forwarding".to_py(py),
+        Self::StreamWorker => "stream_worker".to_py(py),
+    } }
+}

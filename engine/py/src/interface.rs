@@ -106,3 +106,8 @@ pub mod archives {
 pub mod certificates {
     pub use natsfleet_driver::tls::CertificatePair;
 }
+
+/// What the stall detector reports.
+pub mod long_steps {
+    pub use natsfleet_driver::steps::{Activity, LongStep, SharedThread};
+}

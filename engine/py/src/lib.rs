@@ -17,6 +17,7 @@ mod process;
 mod profile;
 mod rules;
 mod s2;
+mod steps;
 mod streams;
 mod tls;
 mod websocket;
@@ -33,6 +34,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<api::AuditEncoder>()?;
     module.add_class::<engine::ForwardingEngine>()?;
     module.add_class::<mqtt::MqttEngine>()?;
+    module.add_class::<steps::Watchdog>()?;
     module.add_class::<streams::StreamWorker>()?;
     module.add_class::<offline::OfflineStore>()?;
     rules::register(module)?;

@@ -144,6 +144,11 @@ impl StreamWorker {
         self.streams.stalled_ns()
     }
 
+    /// Returns for how long the worker has been in its current iteration, whether it computes or waits.
+    fn busy_ns(&self) -> u64 {
+        self.streams.busy_ns()
+    }
+
     /// Adds subscriptions, or advertises drained ones again.
     fn subscribe(&self, py: Python<'_>, subscriptions: In<Vec<Subscription>>) {
         self.submit(py, move |engine, _| {

@@ -37,7 +37,11 @@ _REASONS: Final = {
 
 
 class WorkerBlockedError(Exception):
-    """The stream worker does not answer, probably because it is blocked on its disk."""
+    """The stream worker does not answer, because it is blocked on its disk or is in a long step."""
+
+
+class WorkerBusyError(WorkerBlockedError):
+    """The stream worker does not answer because it computes."""
 
 
 class HealthMonitor:
@@ -73,7 +77,7 @@ class HealthMonitor:
     async def state(self, *, with_replicas: bool) -> NodeHealth:
         """Return the node's health.
 
-        Only `with_replicas` queries the stream worker. If that is blocked on disk I/O, the stall is the answer.
+        Only `with_replicas` queries the stream worker. If that does not answer, the reason is the answer.
         """
         if not with_replicas or self.defers_to_hub:
             return NodeHealth(is_lame_duck=self._router.info.lame_duck)
@@ -90,6 +94,8 @@ class HealthMonitor:
             if stall := describe_stall(self._store.stalled_s()):
                 raise WorkerBlockedError(stall)
             unhealthy = await self.unless_blocked(lambda: self._store.operate(Inspect()), after_s=STALL_S)
+        except WorkerBusyError as error:
+            return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure, meta=str(error))
         except WorkerBlockedError as error:
             return NodeHealth(is_lame_duck=self._router.info.lame_duck, storage=self._store.failure or str(error))
         meta = self._nodes.conflict
@@ -109,14 +115,16 @@ class HealthMonitor:
         )
 
     async def unless_blocked(self, query: Callable[[], Awaitable[T]], *, after_s: float = BLOCKED_S) -> T:
-        """Run a query of the stream worker. Raise WorkerBlockedError if it waits while a stall has lasted `after_s`."""
+        """Run a query of the stream worker. Raise WorkerBlockedError if a stall or a step lasts `after_s` meanwhile."""
 
         scope = trio.CancelScope()
+        stalled_s = busy_s = 0.0
 
         async def watch() -> None:
+            nonlocal stalled_s, busy_s
             await trio.sleep(ANSWER_S)
-            while (stalled_s := self._store.stalled_s()) < after_s:
-                await trio.sleep(after_s - stalled_s)
+            while max(stalled_s := self._store.stalled_s(), busy_s := self._store.busy_s()) < after_s:
+                await trio.sleep(after_s - max(stalled_s, busy_s))
             scope.cancel()
 
         try:
@@ -127,8 +135,10 @@ class HealthMonitor:
                 nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
             raise group.exceptions[0] from None  # only the query can fail
+        if scope.cancelled_caught and stalled_s < busy_s / 2:
+            raise WorkerBusyError(f"the stream worker has been busy with one step for {busy_s:.1f} s")
         if scope.cancelled_caught:
-            raise WorkerBlockedError(describe_stall(max(self._store.stalled_s(), after_s)))
+            raise WorkerBlockedError(describe_stall(max(stalled_s, after_s)))
         return result
 
     def _reaches_meta_leader(self) -> bool:

@@ -64,7 +64,7 @@ class MonitoringPages:
 
     async def _prepare_health(self, wanted: HealthzOptions) -> Endpoint[HealthzOptions]:
         health, has_consumer = await self._health.state(with_replicas=not wanted.is_local), False
-        if wanted.consumer and not wanted.is_local and not health.storage:
+        if wanted.consumer and not wanted.is_local and not (health.storage or health.meta):
             has_consumer = await self._collector.has_consumer(wanted.account, wanted.stream, wanted.consumer)
 
         def respond(options: HealthzOptions, _: object) -> Healthz:

@@ -218,6 +218,10 @@ class WorkerClient:
         """Return for how long a slow or hung disk has been delaying the worker."""
         return self._worker.stalled_ns() / 1e9
 
+    def busy_s(self) -> float:
+        """Return for how long the worker has been in its current step, whether it computes or waits."""
+        return self._worker.busy_ns() / 1e9
+
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
         self._worker.subscribe(subscriptions)
 

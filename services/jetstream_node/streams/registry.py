@@ -21,8 +21,11 @@ from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex
 from services.jetstream_node.streams.totals import StreamTotals, group_hash
 from services.shared.config.options.accounts import AccountJetStream
+from services.shared.telemetry.log import NOTHING, About
 
 _NOT_ENCODED: Final = Raw()
+_REMOVED_MAX: Final = 256
+"""The stream worker removes a stream after the registry does, so the log needs the names of the latest ones."""
 
 
 class Consumer:
@@ -217,11 +220,12 @@ class Registry:
     `totals` covers all accounts, and includes the `pending_count` streams that are proposed but not committed.
     """
 
-    __slots__ = ("_by_name", "accounts", "by_group", "pending_count", "totals")
+    __slots__ = ("_by_name", "_removed", "accounts", "by_group", "pending_count", "totals")
 
     def __init__(self, accounts: dict[int, Account]) -> None:
         self.accounts = accounts
         self._by_name: dict[str, Account] = {}
+        self._removed: dict[int, About] = {}
         self.by_group: dict[int, tuple[Account, Stream]] = {}
         self.totals = StreamTotals()
         self.pending_count = 0
@@ -239,6 +243,18 @@ class Registry:
             self._by_name[account.name] = account
         return self._by_name.get(name)
 
+    def describe_group(self, group: int) -> About:
+        """Return the names of a group's stream, even if it was just removed. Any thread may call this."""
+        if (found := self.by_group.get(group)) is None:
+            return self._removed.get(group, NOTHING)
+        account, stream = found
+        return About(account.name, stream.name)
+
+    def _remember_removed(self, group: int) -> None:
+        self._removed[group] = self.describe_group(group)
+        if len(self._removed) > _REMOVED_MAX:
+            del self._removed[next(iter(self._removed))]
+
     def apply(self, change: AssignmentChange) -> None:
         """Apply a stream creation, update or deletion. Streams of unknown accounts are skipped."""
         assignment = change.after or change.before
@@ -250,6 +266,7 @@ class Registry:
             self.totals.record(stream.config, -1)
             if change.after is None or stream.group != assignment.group:
                 account.remove(stream)
+                self._remember_removed(stream.group)
                 del self.by_group[stream.group]
                 stream = None
         if change.after is None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
 from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
-from services.shared.system.reports import Disk, Group, JetStreamReport, RouterReport
+from services.shared.system.reports import Disk, Group, JetStreamReport, LongSteps, RouterReport
 
 
 def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
@@ -23,11 +23,20 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
     yield build_metric(
         "counter", "natsfleet_login_failures_total", "Logins of clients and leafnodes that were refused.", failures
     )
+    yield from _collect_long_steps(report.long_steps)
     soonest = sorted(report.expiries, key=lambda expiry: expiry.time_s)[:ROWS_MAX]
     rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
     yield build_metric(
         "gauge", "natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows
     )
+
+
+def _collect_long_steps(totals: list[LongSteps]) -> Iterator[Metric]:
+    rows = [({"role": each.role.removesuffix("_node"), "thread": each.thread}, each) for each in totals]
+    steps = [(labels, each.steps) for labels, each in rows]
+    yield build_metric("counter", "natsfleet_long_steps_total", "Steps that kept a shared thread for too long.", steps)
+    durations = [(labels, each.duration_s) for labels, each in rows]
+    yield build_metric("counter", "natsfleet_long_step_seconds_total", "Time spent in long steps.", durations)
 
 
 def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:

@@ -23,6 +23,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView, Totals
 from services.shared.system.jetstream_status import JetStreamSummary
+from services.shared.system.reports import LongSteps
 from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     failures: RecentFailures = field(default_factory=RecentFailures)
     jetstream_stats: Callable[[], JetStreamSummary] = JetStreamSummary
     internal_errors: Callable[[], dict[str, int]] = dict
+    long_steps: Callable[[], list[LongSteps]] = list
     certificate_error: Callable[[], str] = str
     cluster_of: Callable[[str], str] = lambda server_id: ""
     unreachable_routes: Callable[[], list[str]] = list

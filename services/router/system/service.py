@@ -23,6 +23,7 @@ from services.router.system.events import EventSource, SystemEvents, is_event
 from services.router.system.internal_errors import INTERNAL_ERRORS_TAG, InternalErrorCounts
 from services.router.system.limits.service import AccountLimits, Surroundings
 from services.router.system.limits.tracker import Links, PeerLinks
+from services.router.system.long_steps import LONG_STEPS_TAG, LongStepCounts
 from services.router.system.peer_requests import PeerRequests
 from services.router.system.reload_requests import ReloadRequests
 from services.router.system.report_relay import RELAY_TAG
@@ -114,6 +115,7 @@ class SystemService:
         self.ring = ClosedRing(plan.options.max_closed_clients)
         self.failures = RecentFailures()
         self._internal_errors = InternalErrorCounts(plan)
+        self.long_steps = LongStepCounts(plan)
         self.certificate_error = ""
         self._jetstream_stats = b"{}"
         self._has_jetstream = (
@@ -152,6 +154,7 @@ class SystemService:
             self._engine.install_account(number)
         self._start_peer_requests(number, nursery)
         self._internal_errors.start(self._system_client, number, self._log)
+        self.long_steps.start(self._system_client, number)
         if is_first:
             self.requests.listen(number)
         if name is not None:
@@ -382,6 +385,8 @@ class SystemService:
             self._jetstream_stats = event.payload
         elif event.tag == INTERNAL_ERRORS_TAG:
             self._internal_errors.on_message(event)
+        elif event.tag == LONG_STEPS_TAG:
+            self.long_steps.on_payload(event.payload)
         elif event.tag == RELAY_TAG:
             self.requests.relay.on_response(event)
         elif is_event(event.tag):
@@ -476,6 +481,7 @@ class SystemService:
             unreachable_routes=self._topology.unreachable_routes,
             ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
+            long_steps=self.long_steps.totals,
             internal_errors=self._internal_errors.by_role,
             certificate_error=lambda: self.certificate_error,
             jetstream_stats=lambda: parse_jetstream_summary(self._jetstream_stats),

@@ -19,6 +19,7 @@ from services.shared.engine.handover import (
     TimeoutOverrides,
     WsOptions,
 )
+from services.shared.engine.long_steps import LongStep
 from services.shared.engine.messages import Message, Subscription
 from services.shared.engine.mqtt import Grant, MqttSettings, SessionStart
 from services.shared.engine.operations import ArchiveChunk, DataKey, Operation, PeerId, TierUsage
@@ -64,6 +65,7 @@ __all__ = [
     "TlsError",
     "TlsServer",
     "TlsSession",
+    "Watchdog",
     "WebsocketError",
     "WebsocketSession",
     "drop_origin_identities",
@@ -372,6 +374,20 @@ class S2Session:
         """Compresses `data` as a Snappy stream, which S2 readers accept too."""
 
 @final
+class Watchdog:
+    """Finds the long steps of the engine's threads, and of the control plane on the thread that creates it."""
+    def __new__(cls, long_ns: int) -> Watchdog:
+        """A step is long once it has used `long_ns` of CPU time."""
+    def begin_task(self, name: str) -> None:
+        """Records that the control plane runs a task. The first task after `end_turn` starts a step."""
+    def end_turn(self) -> None:
+        """Ends the control plane's step."""
+    def wait(self) -> list[LongStep]:
+        """Samples the threads until there are steps to report. Returns none after `stop`."""
+    def stop(self) -> None:
+        """Makes `wait` return."""
+
+@final
 class StreamWorker:
     """The thread that owns the WAL and all streams and consumers.
 
@@ -421,6 +437,8 @@ class StreamWorker:
         """Returns the totals of an account's streams that this node leads. They include all acknowledged changes."""
     def stalled_ns(self) -> int:
         """Returns for how long a slow or hung disk has been delaying the worker."""
+    def busy_ns(self) -> int:
+        """Returns for how long the worker has been in its current iteration, whether it computes or waits."""
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
         """Adds subscriptions, or advertises drained ones again."""
     def unsubscribe(self, subscriptions: Sequence[Subscription], *, drain: bool = ...) -> None:

@@ -11,8 +11,10 @@ import copyreg
 import os
 import pickle
 import select
+import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
@@ -214,7 +216,7 @@ class ControlChannel:
     `on_pending` is called when data is left unsent. The owner should then wait for writability and call `flush`.
     """
 
-    __slots__ = ("_dropped", "_finish_deadline", "_in", "_out", "fd", "on_pending")
+    __slots__ = ("_dropped", "_finish_deadline", "_in", "_out", "_out_lock", "fd", "on_pending")
 
     def __init__(self, fd: int) -> None:
         os.set_blocking(fd, False)
@@ -222,6 +224,7 @@ class ControlChannel:
         self.on_pending: Callable[[], None] | None = None
         self._in = bytearray()
         self._out = bytearray()
+        self._out_lock = threading.RLock()
         self._dropped = 0
         self._finish_deadline = 0.0
 
@@ -235,7 +238,8 @@ class ControlChannel:
 
         Account lookups come in thousands after a restart, so they wait for the next flush and share one write.
         """
-        self._out += encode_record(record)
+        with self._out_lock:
+            self._out += encode_record(record)
         if not isinstance(record, LookupAccount | AccountLookupDone):
             self.flush()
         elif self.on_pending is not None:
@@ -248,8 +252,19 @@ class ControlChannel:
             return
         self.send(LogLine(level=level, text=text, about=about))
 
+    def send_log_from_thread(self, level: Level, text: str, about: About = NOTHING) -> None:
+        """Like `send_log`, but for any thread. What the channel does not take at once waits for the next `flush`."""
+        with self._out_lock, suppress(OSError):
+            if len(self._out) <= LOG_PENDING_BYTES_MAX:
+                self._out += encode_record(LogLine(level=level, text=text, about=about))
+                del self._out[: os.write(self.fd, self._out)]
+
     def flush(self) -> None:
         """Write as much as possible without blocking. Report dropped lines once the buffer is empty."""
+        with self._out_lock:
+            self._flush()
+
+    def _flush(self) -> None:
         while self._out or self._dropped:
             if not self._out:
                 self._out += encode_record(LinesDropped(count=self._dropped))

@@ -47,6 +47,15 @@ class DepartedLeafnode(msgspec.Struct, frozen=True):
     since_s: float
 
 
+class LongSteps(msgspec.Struct, frozen=True):
+    """The long steps of one kind of thread in a role since the router started, and their total duration."""
+
+    role: str
+    thread: str
+    steps: int
+    duration_s: float
+
+
 class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `NODEZ`."""
 
@@ -60,6 +69,7 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     leaf_remotes_connected: int
     internal_errors: dict[str, int] = {}
     """Counts by role since the router started. Earlier releases send none."""
+    long_steps: list[LongSteps] = []
     login_failures: LoginFailures = LoginFailures()
     departed_leafnodes: list[DepartedLeafnode] = []
     certificate_error: str = ""

@@ -49,6 +49,9 @@ JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 INTERNAL_ERRORS: Final = f"{NODE_PREFIX}INTERNAL.ERRORS"
 """A role publishes its name here for each of its internal errors, which the first router counts."""
 
+LONG_STEPS: Final = f"{NODE_PREFIX}INTERNAL.STEPS"
+"""A role publishes the long steps of its threads here, which the first router counts."""
+
 # Between a separately started resolver and the roles that need accounts.
 RESOLVER_UP: Final = f"{NODE_PREFIX}RESOLVER.UP"
 ACCOUNTS_SYNC: Final = f"{NODE_PREFIX}RESOLVER.SYNC"

@@ -45,6 +45,7 @@ use crate::net::io_pool::IoPool;
 use crate::net::listener::Listener;
 use crate::net::socket::{Phase, Socket};
 use crate::net::timeouts::stall_ns;
+use crate::steps::Activity;
 use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
 use crate::transport::layers::{CodecScratch, Layers};
 
@@ -166,6 +167,7 @@ impl EventLoop {
                 }
                 spin.on_empty_poll(self.now_ns - from_ns, self.now_ns);
             }
+            let _step = Activity::Forward.enter();
             self.serve_ready();
             self.finish_turn();
         }
@@ -179,6 +181,7 @@ impl EventLoop {
 
     /// Runs one iteration without waiting.
     fn run_ready(&mut self) {
+        let _step = Activity::Forward.enter();
         self.poll_completions();
         self.wait(Some(0));
         self.serve_ready();
@@ -250,11 +253,13 @@ impl EventLoop {
 
     fn run_commands(&mut self) {
         for command in self.shared.take_commands() {
+            let _step = Activity::Command.enter();
             command(self);
         }
     }
 
     fn run_timers(&mut self) {
+        let _step = Activity::Timers.enter();
         while let Some(&Reverse((due, slot, cid))) = self.timers.peek() {
             if due > self.now_ns {
                 break;

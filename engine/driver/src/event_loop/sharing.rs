@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::shared::Shared;
 use super::EventLoop;
+use crate::steps::Activity;
 use crate::sys::{lock, Poll, Waker};
 
 /// An event loop that the forwarding thread and one other thread take turns to run.
@@ -60,6 +61,7 @@ impl SharedLoop {
     pub fn send_output(&self) {
         match self.state.try_lock().as_deref_mut() {
             Ok(Some(state)) => {
+                let _step = Activity::Forward.enter();
                 state.event_loop.read_clock();
                 state.event_loop.finish_turn();
                 self.leave(state);

@@ -3,6 +3,7 @@
 use natsfleet_core::role_link::api_subject::{ApiSubject, ApiTarget};
 use natsfleet_core::role_link::stream_input::Record;
 use natsfleet_core::role_link::stream_output::MessageWriter;
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::RaftStatus;
 use natsfleet_streams::stream::{AuditEncoder, AuditedRequest, ReplicaList, AUDIT_SUBJECT};
 
@@ -69,6 +70,7 @@ impl Responder {
         now_ns: i64,
     ) -> Option<usize> {
         let GrantedRead { grant, request, .. } = read;
+        let _step = Activity::Query.enter_for(grant.group);
         let stream = replicas.get_mut(grant.group)?.stream_mut();
         let (account, followers) = (stream.setup().account, ReplicaList { peers: &grant.peers, status });
         let response = &mut self.response;

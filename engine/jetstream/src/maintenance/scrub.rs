@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::{FollowerStatus, PeerId, Role};
 
 use crate::clock::Clock;
@@ -164,6 +165,7 @@ impl Scrubber {
 
     /// Requests the digests that are due. Those of small streams go together, to share an fsync and their packets.
     pub(crate) fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) {
+        let _step = Activity::Scrub.enter();
         let now_ns = self.clock.elapsed_ns();
         self.continue_verification(replicas, now_ns);
         if now_ns >= self.rescan_due_ns {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input::{self, Record};
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::Address;
 use natsfleet_streams::Freshness;
@@ -260,6 +261,7 @@ impl Responder {
         if records.is_empty() {
             return records;
         }
+        let _step = Activity::DirectGet.enter_for(group);
         // A leader that differs from the others answers until one of them takes over.
         let may_answer =
             replicas.get(group).is_some_and(|replica| replica.is_leader()) || !replicas.damaged().contains(&group);

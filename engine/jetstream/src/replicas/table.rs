@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input;
+use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, Stalls, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
@@ -127,6 +128,7 @@ impl Replicas {
     }
 
     pub(crate) fn get_mut(&mut self, group: u32) -> Option<&mut Replica> {
+        note_group(group);
         self.by_group.get_mut(&group).map(Box::as_mut)
     }
 
@@ -236,6 +238,7 @@ impl Replicas {
         group: u32,
         action: impl FnOnce(&mut Stream<StreamFiles>, &mut Effects) -> T,
     ) -> Option<T> {
+        note_group(group);
         let result = action(self.by_group.get_mut(&group)?.stream_mut(), &mut self.effects);
         self.process_effects(group);
         Some(result)
@@ -308,6 +311,7 @@ impl Replicas {
 
     /// Passes acks, pull requests and other messages that are not publishes to the stream in `tag`.
     pub(crate) fn handle_inbound(&mut self, kind: InboundKind, tag: u32, batch: &[u8]) {
+        let _step = Activity::ConsumerInput.enter();
         let now_ns = self.now_ns;
         self.update(tag >> stream_input::KIND_BITS, |stream, effects| {
             for record in stream_input::records(batch) {
@@ -432,6 +436,7 @@ impl Replicas {
     /// Does one step of the work that an incomplete response waits for.
     pub(crate) fn continue_responses(&mut self) {
         let Some(group) = self.responses.next_group() else { return };
+        let _step = Activity::Query.enter_for(group);
         self.responses.continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now_ns);
         if self.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
             self.process_effects(group);
@@ -440,6 +445,7 @@ impl Replicas {
 
     /// Returns the state of a stream that is open.
     pub(crate) fn state(&mut self, group: u32) -> Option<StreamState> {
+        note_group(group);
         let stream = self.by_group.get_mut(&group)?.stream_mut();
         let state = stream.state();
         if stream.needs_repair() {
@@ -452,6 +458,7 @@ impl Replicas {
     pub(crate) fn stalls(&mut self, mut limit: usize) -> BTreeMap<u32, Stalls> {
         let mut found = BTreeMap::new();
         for (&group, replica) in self.by_group.iter_mut().filter(|(_, replica)| replica.is_leader()) {
+            note_group(group);
             let is_mqtt = replica.stream().setup().name.starts_with("$MQTT_");
             let stalls = replica.stream_mut().stalls(if is_mqtt { 0 } else { limit }, self.now_ns);
             limit -= stalls.consumers.len();
@@ -534,6 +541,7 @@ impl Replicas {
             expired.push(group);
         }
         for group in expired {
+            note_group(group);
             if let Some(replica) = self.by_group.get_mut(&group) {
                 replica.stream_mut().tick(self.now_ns, &mut self.effects);
                 scheduled.extend(replica.stream_mut().due_schedules(self.now_ns).map(|due| (group, due)));

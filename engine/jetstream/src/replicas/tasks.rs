@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::stream::{Digest, Effects, Stream};
 
 use crate::replicas::replica::Replica;
@@ -34,6 +35,7 @@ impl Task for Apply {
     }
 
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+        let _step = Activity::Apply.enter_for(self.group);
         let stream = replica.stream_mut();
         let (mut step, mut known) = (stream.store().begin_step(self.work), stream.applied());
         let mut collect_digest = |stream: &Stream<StreamFiles>| {
@@ -72,6 +74,7 @@ impl Task for Deliver {
     }
 
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
+        let _step = Activity::Deliver.enter_for(self.group);
         replica.deliver(self.now_ns, effects);
     }
 }

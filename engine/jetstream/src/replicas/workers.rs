@@ -5,6 +5,7 @@
 
 use std::sync::mpsc::{self, Receiver};
 
+use natsfleet_driver::steps::{self, Activity, SharedThread};
 use natsfleet_streams::stream::Effects;
 
 use crate::replicas::replica::Replica;
@@ -88,6 +89,8 @@ impl Workers {
     pub(super) fn start<T: Task>(&self, thread: usize, mut share: Share<T>) -> Started<T> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.threads[thread].spawn(move || {
+            steps::watch_this_thread(SharedThread::StreamWorker);
+            let _step = Activity::Other.enter();
             share.run();
             // The receiver waits for this.
             let _sent = sender.send(share);

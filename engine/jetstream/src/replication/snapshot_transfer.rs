@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::{PeerId, SnapshotChunk, SnapshotEvent};
 use natsfleet_streams::store::{import, Export, StorageError};
 use natsfleet_streams::stream::Stream;
@@ -79,6 +80,7 @@ impl SnapshotTransfers {
 
     /// Handles a stream's snapshot event from Raft.
     pub(crate) fn handle_event(&mut self, raft: &mut Raft, replicas: &mut Replicas, snapshot: SnapshotEvent) {
+        let _step = Activity::Snapshot.enter();
         match snapshot {
             SnapshotEvent::ChunkRequested { group, to, number: 0 } => {
                 self.end(replicas, group, to);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
 
@@ -40,6 +41,7 @@ impl StreamWorker {
     /// Writes all pending entries with one fsync, or leaves them for the next write if one is in flight. Applies the
     /// entries that are committed.
     pub(super) fn commit(&mut self) {
+        let _step = Activity::Raft.enter();
         let is_stalled = self.raft.files().writing_for().is_some_and(|duration| duration > STALL_MAX);
         if self.raft.files().wait_for_write(if is_stalled { Duration::MAX } else { Duration::ZERO }) {
             self.exchange.release_taken();
@@ -145,6 +147,7 @@ impl StreamWorker {
             self.scrubber.on_applied(&self.raft, &mut self.replicas, &applied);
             let Apply { group, entries, .. } = applied;
             let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+            let _step = Activity::Checkpoint.enter_for(group);
             self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, bytes);
             self.replicas.recycle_buffers(entries);
         }
@@ -198,6 +201,7 @@ impl StreamWorker {
     }
 
     pub(super) fn handle_role_change(&mut self, group: u32, role: Role) {
+        let _step = Activity::RoleChange.enter_for(group);
         let role = if role == Role::Leader && self.must_wait_to_lead(group) { Role::Follower(None) } else { role };
         let is_leader = role == Role::Leader;
         if group == META {

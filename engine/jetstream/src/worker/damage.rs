@@ -1,11 +1,13 @@
 //! Connects scrubbing, repairs and rebuilds with the rest of the worker.
 
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::Role;
 
 use crate::worker::StreamWorker;
 
 impl StreamWorker {
     pub(super) fn handle_scrub_message(&mut self, sender: &[u8], message: &[u8]) {
+        let _step = Activity::Repair.enter();
         let can_send = self.exchange.accepts_packets();
         if self.repairs.handle_message(&self.raft, &mut self.replicas, sender, message, can_send) {
             return;
@@ -43,6 +45,7 @@ impl StreamWorker {
         if self.replicas.repairing().is_empty() {
             return;
         }
+        let _step = Activity::Repair.enter();
         let Self { raft, replicas, transfers, lifecycle, snapshots, .. } = self;
         let reopen = |raft: &mut _, replicas: &mut _, group| lifecycle.reopen(raft, replicas, snapshots, group);
         for group in self.repairs.run(raft, replicas, transfers, reopen) {

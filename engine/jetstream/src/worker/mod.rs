@@ -25,6 +25,7 @@ use std::time::Duration;
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::role_link::stream_input;
 use natsfleet_core::role_link::trace::TRACED_PUBLISH;
+use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
@@ -223,6 +224,7 @@ impl StreamWorker {
     /// Runs one iteration, waiting up to `timeout` for input.
     fn run_once(&mut self, timeout: Option<Duration>) {
         let inbox = self.exchange.take(timeout);
+        let _step = Activity::Other.enter();
         self.stall_timer.on_iteration_start();
         self.replicas.read_clock();
         self.replicas.measure_output(&self.exchange);
@@ -302,6 +304,7 @@ impl StreamWorker {
                     self.direct_gets.receive(&mut self.raft, &mut self.replicas, group, batch)
                 }
                 Some(InboundKind::Packet) => {
+                    let _step = Activity::Raft.enter();
                     let now_ns = self.clock.elapsed_ns();
                     for record in stream_input::records(batch) {
                         match record.reply {
@@ -318,6 +321,7 @@ impl StreamWorker {
     }
 
     fn publish(&mut self, group: u32, batch: &[u8]) {
+        let _step = Activity::Publish.enter_for(group);
         // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
         if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
             let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
@@ -353,6 +357,7 @@ impl StreamWorker {
 
     /// Runs the stream timers. Scheduled messages wait while their stream would reject a publish.
     fn tick_streams(&mut self) {
+        let _step = Activity::Timers.enter();
         for (group, due) in self.replicas.tick() {
             let rejection = self.check_publish(group, due.records.len() as u64);
             self.replicas.update(group, |stream, effects| match rejection {
@@ -417,6 +422,7 @@ impl StreamWorker {
 
     /// Passes deliveries to a mirror or source, as far as there is space for them.
     fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
+        let _step = Activity::Publish.enter_for(tag >> stream_input::KIND_BITS);
         let group = tag >> stream_input::KIND_BITS;
         let Some(error) = self.check_publish(group, batch.len() as u64) else {
             return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
@@ -449,6 +455,7 @@ impl StreamWorker {
 
     /// Runs deferred and background work.
     fn run_maintenance(&mut self) {
+        let _step = Activity::Maintenance.enter();
         let now_ns = self.clock.elapsed_ns();
         if now_ns >= self.retry_due_ns {
             self.retry_due_ns = now_ns + RETRY_NS;
@@ -470,6 +477,7 @@ impl StreamWorker {
         self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
         self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
         let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
+        let _step = Activity::Checkpoint.enter();
         self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
     }
 

@@ -1,6 +1,7 @@
 //! Dispatches the control plane's requests to the parts of the worker.
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder, StreamConfig, StreamSetup};
 use natsfleet_streams::formats::{Format, PAYLOAD_FILES_FORMAT};
 use natsfleet_streams::raft::Role;
@@ -21,8 +22,34 @@ fn store_failed(cause: String) -> ApiError {
     ApiError::new(ErrorCode::StoreFailed, cause)
 }
 
+/// Tells the stall detector what a request does.
+fn enter_activity(request: &Request) -> Entered {
+    match request {
+        Request::Command { group, .. } => Activity::Command.enter_for(*group),
+        Request::Query { group, .. } => Activity::Query.enter_for(*group),
+        Request::ResumeDelivery => Activity::Deliver.enter(),
+        Request::Operation { operation, .. } => match operation {
+            Operation::OpenStream { setup, .. } => Activity::Open.enter_for(setup.group),
+            Operation::RemoveStream { group } | Operation::Quarantine { group, .. } => {
+                Activity::Remove.enter_for(*group)
+            }
+            Operation::Archive { group, .. } | Operation::Restore { group, .. } => Activity::Backup.enter_for(*group),
+            Operation::ChangeMembers { group, .. } => Activity::Raft.enter_for(*group),
+            Operation::TransferLeadership { group, .. } => Activity::RoleChange.enter_for(*group),
+            Operation::GroupStatuses { .. }
+            | Operation::Status { .. }
+            | Operation::Inspect {}
+            | Operation::Counters {}
+            | Operation::ListStalls { .. }
+            | Operation::StreamStates { .. } => Activity::Query.enter(),
+            _ => Activity::Command.enter(),
+        },
+    }
+}
+
 impl StreamWorker {
     pub(super) fn execute(&mut self, request: Request) {
+        let _step = enter_activity(&request);
         match request {
             Request::Operation { operation, id } => {
                 if let Some(result) = self.operate(operation, id).transpose() {

@@ -61,6 +61,7 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
         leaf_remotes=sum(not remote.disabled for remote in remotes),
         leaf_remotes_connected=sum(leaf.solicited for leaf in sources.leafnodes()),
         internal_errors=sources.internal_errors(),
+        long_steps=sources.long_steps(),
         certificate_error=sources.certificate_error(),
         login_failures=sum_login_failures(logins),
         departed_leafnodes=[

@@ -100,6 +100,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Engine threads per router; 0 means two, or one on a single-CPU machine."""
     stream_workers: int = 0
     """Threads that apply entries and deliver messages; 0 means half of the CPU limit, from 1 to 8."""
+    long_step_ns: int = SECOND // 4
+    """A step of a shared thread that uses this much CPU time is logged and counted."""
     data_dir: str = ""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""

@@ -250,6 +250,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet index_cache_bytes", lambda options: str(options.fleet.index_cache_bytes)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
     ("fleet stream_workers", lambda options: str(options.fleet.stream_workers)),
+    ("fleet long_step", lambda options: format_go_duration(options.fleet.long_step_ns)),
     ("fleet console", lambda options: repr(options.fleet.console)),
     ("fleet log_format", lambda options: options.fleet.log_format),
     ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.account_server import AccountServerOptions
 from services.shared.config.options.node import BackupGrant, ConsoleOptions, FleetOptions, LinkAddress, RoleLinkOptions
-from services.shared.config.schema.rules import Entry, boolean, go_type, integer, read_block, string, table
+from services.shared.config.schema.rules import Entry, boolean, duration, go_type, integer, read_block, string, table
 from services.shared.wire.quote import quote
 
 ENGINE_THREADS_MAX: Final = 64
@@ -56,6 +56,12 @@ def _threads_or_automatic(entry: Entry) -> int:
     if not 0 <= count <= ENGINE_THREADS_MAX:
         raise entry.error(f"{entry.key} must be 1 to {ENGINE_THREADS_MAX}, or 0 for automatic, got {count}")
     return count
+
+
+def _positive_duration(entry: Entry) -> int:
+    if (duration_ns := duration(entry)) <= 0:
+        raise entry.error(f"{entry.key} must be a positive duration such as 250ms")
+    return duration_ns
 
 
 def _routers(entry: Entry) -> int:
@@ -137,6 +143,7 @@ _RULES: Final = table(
     ("index_cache_bytes", "index_cache_bytes", _size_or_automatic),
     ("engine_threads", "engine_threads", _threads_or_automatic),
     ("stream_workers", "stream_workers", _threads_or_automatic),
+    ("long_step", "long_step_ns", _positive_duration),
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),
     ("auto_finalize", "auto_finalize", boolean),

@@ -130,6 +130,7 @@ def test_every_metric_is_documented() -> None:
         "unreachable_routes": [],
         "leaf_remotes": 0,
         "leaf_remotes_connected": 0,
+        "long_steps": [{"role": "router", "thread": "forwarding", "steps": 1, "duration_s": 0.3}],
     }
     replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
     group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}

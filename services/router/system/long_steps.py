@@ -1,0 +1,54 @@
+"""Counts the long steps of a node's roles in its first router, which reports them in `NODEZ`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from services.router.system.client import SystemClient
+from services.shared.config.options.operators import needs_resolver_role
+from services.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE, RolePlan
+from services.shared.process.step_reports import StepCount
+from services.shared.system.reports import LongSteps
+from services.shared.wire.internal_subjects import LONG_STEPS
+
+LONG_STEPS_TAG: Final = (1 << 15) - 4
+_PAYLOAD: Final = re.compile(r"(\w+) (\w+) ([01]) (\d{1,18})", re.ASCII)
+
+
+class LongStepCounts:
+    """All routers count as one role."""
+
+    def __init__(self, plan: RolePlan) -> None:
+        self._is_first = plan.router_number == 1
+        self._send: Callable[[bytes], None] = self.on_payload
+        threads = {ROUTER_ROLE: ["control_plane", "forwarding"]}
+        if plan.options.jetstream is not None:
+            threads[JETSTREAM_ROLE] = ["control_plane", "forwarding", "stream_worker"]
+        if needs_resolver_role(plan.options):
+            threads[RESOLVER_ROLE] = ["control_plane"]
+        # Each count starts at zero, so that Prometheus sees the first step as an increase.
+        self._totals = {(role, name): LongSteps(role, name, 0, 0.0) for role in threads for name in threads[role]}
+
+    def start(self, client: SystemClient, account: int) -> None:
+        """Receive the reports of the other roles, or on another router send this one's."""
+        if self._is_first:
+            client.subscribe(account=account, subject=LONG_STEPS, tag=LONG_STEPS_TAG)
+        else:
+            self._send = lambda body: client.publish(account=account, subject=LONG_STEPS.encode(), body=body)
+
+    def count_own(self, count: StepCount) -> None:
+        self._send(count.encode(ROUTER_ROLE))
+
+    def on_payload(self, payload: bytes) -> None:
+        """Add what `StepCount.encode` has written, and ignore anything else."""
+        if (found := _PAYLOAD.fullmatch(payload.decode(errors="replace"))) is None:
+            return
+        role, thread, steps, duration_ns = found.groups()
+        if (old := self._totals.get((role, thread))) is not None:
+            duration_s = old.duration_s + int(duration_ns) / 1e9
+            self._totals[role, thread] = LongSteps(role, thread, old.steps + int(steps), duration_s)
+
+    def totals(self) -> list[LongSteps]:
+        return list(self._totals.values())

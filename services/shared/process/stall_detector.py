@@ -1,0 +1,94 @@
+"""Runs the stall detector of a role, which logs and counts the long steps of its shared threads.
+
+The engine measures the steps (`natsfleet_driver::steps`). A step of the control plane is one turn of trio's loop.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+import trio
+
+from services.shared.engine.long_steps import LongStep
+from services.shared.engine.native import Watchdog, set_process_name
+from services.shared.process.control import ControlChannel
+from services.shared.process.step_reports import StepCount, StepLogLimit, count_step, describe_step
+from services.shared.telemetry.boundary import report_internal_error
+from services.shared.telemetry.log import NOTHING, About, Logger
+
+
+class _TurnMarker(trio.abc.Instrument):
+    """Tells the watchdog which task runs, and when a turn ends."""
+
+    def __init__(self, watchdog: Watchdog) -> None:
+        self._watchdog = watchdog
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        try:
+            self._watchdog.begin_task(task.name)
+        except UnicodeEncodeError:
+            self._watchdog.begin_task(ascii(task.name))
+
+    def before_io_wait(self, timeout: float) -> None:
+        self._watchdog.end_turn()
+
+
+class StallDetector:
+    """Reports long steps. `count` passes one on to the metrics, and `find_stream` names the stream of a Raft group."""
+
+    def __init__(
+        self,
+        log: Logger,
+        channel: ControlChannel | None,
+        *,
+        count: Callable[[StepCount], None],
+        find_stream: Callable[[int], About] = lambda group: NOTHING,
+    ) -> None:
+        self._log = log
+        self._channel = channel
+        self._count = count
+        self._find_stream = find_stream
+        self._limit = StepLogLimit()
+
+    async def run(self, long_ns: int) -> None:
+        """Watch the threads until cancelled. A step is long once it has used `long_ns` of CPU time."""
+        watchdog, token = Watchdog(long_ns), trio.lowlevel.current_trio_token()
+        marker = _TurnMarker(watchdog)
+        threading.Thread(target=self._watch, args=(watchdog, token), name="watchdog", daemon=True).start()
+        trio.lowlevel.add_instrument(marker)
+        try:
+            await trio.sleep_forever()
+        finally:
+            trio.lowlevel.remove_instrument(marker)
+            watchdog.end_turn()
+            watchdog.stop()
+
+    def _watch(self, watchdog: Watchdog, token: trio.lowlevel.TrioToken) -> None:
+        """Run on a thread of its own, because the control plane may be the one that is stalled."""
+        set_process_name("nf-watchdog")  # This names only the calling thread.
+        with suppress(trio.RunFinishedError):
+            while steps := watchdog.wait():
+                for step in steps:
+                    self._report(step, token)
+
+    def _report(self, step: LongStep, token: trio.lowlevel.TrioToken) -> None:
+        token.run_sync_soon(self._count_guarded, count_step(step))
+        if (omitted := self._limit.admit(step, now_ns=time.monotonic_ns())) is None:
+            return
+        about = NOTHING if step.group is None else self._find_stream(step.group)
+        text = describe_step(step, about) + (f" ({omitted} more were not logged)" if omitted else "")
+        if self._channel is None:
+            self._log.warn(text, about)  # This writes directly to stderr.
+        else:
+            self._channel.send_log_from_thread("WRN", text, about)
+            token.run_sync_soon(self._channel.flush)
+
+    def _count_guarded(self, count: StepCount) -> None:
+        """An exception in a callback of `run_sync_soon` would end the role."""
+        try:
+            self._count(count)
+        except Exception as error:
+            report_internal_error(self._log, "the stall detector", error)
