@@ -449,6 +449,10 @@ impl World {
             self.replicas[self.leader].checkpoint(&mut self.clients.outcome);
             self.replicas[self.leader].stream.store().evict_indexes();
         }
+        // A new record can follow a damaged one, and compaction waits for its repair.
+        for _ in 0..POLLS_MAX {
+            self.poll_repair(self.leader)?;
+        }
         let starts = (first..self.reference.store().totals().last_seq).step_by(10);
         let remove: Vec<_> = starts.map(|first| json!({"first": first + 1, "last": first + 9})).collect();
         self.clients.command(json!({"end_batch": {"remove": remove}}));
