@@ -8,6 +8,7 @@ use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::{Effects, Stream};
 
 use crate::storage::block_files::StreamFiles;
+use crate::storage::disposal::drop_later;
 use natsfleet_streams::api::Command;
 
 /// An open stream and its pending log entries.
@@ -208,7 +209,8 @@ impl Replica {
 
     /// Replaces the stream with one opened from a snapshot.
     pub(crate) fn install_snapshot(&mut self, stream: Stream<StreamFiles>) {
-        (self.stream, self.entry, self.logged_bytes) = (stream, None, 0);
+        drop_later(std::mem::replace(&mut self.stream, stream));
+        (self.entry, self.logged_bytes) = (None, 0);
     }
 
     /// Counts an applied entry and returns the WAL bytes since the last checkpoint.

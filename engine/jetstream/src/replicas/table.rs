@@ -34,6 +34,7 @@ use crate::replicas::responses::Responses;
 use crate::replicas::tasks::{Apply, Deliver, Entry};
 use crate::replicas::workers::{Loan, Share, Task, Workers};
 use crate::storage::block_files::StreamFiles;
+use crate::storage::disposal::drop_later;
 use crate::storage::wal::Raft;
 
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
@@ -141,7 +142,7 @@ impl Replicas {
     }
 
     pub(crate) fn insert(&mut self, group: u32, replica: Replica) {
-        self.by_group.insert(group, Box::new(replica));
+        self.by_group.insert(group, Box::new(replica)).into_iter().for_each(drop_later);
     }
 
     /// Takes a replica out of the table. Its usage counts against the quotas until `remove`.
@@ -158,6 +159,7 @@ impl Replicas {
         self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
             self.events.fail_requests(replica.take_pending_commands());
+            drop_later(replica);
         }
     }
 

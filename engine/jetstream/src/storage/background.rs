@@ -1,6 +1,6 @@
-//! A node's background work on stream files: checkpoints, writeback and loading (ADR-0041).
+//! A node's background work on stream files: checkpoints, removals, writeback and loading (ADR-0041).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
@@ -23,16 +23,17 @@ const WRITEBACKS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Background {
     checkpoints: TaskPool,
+    removals: TaskPool,
     writeback: TaskPool,
     loads: TaskPool,
     writebacks: Arc<AtomicUsize>,
     writing: Arc<Writing>,
 }
 
-/// The groups whose checkpoint is queued or being written.
+/// How many queued or running tasks change the directory of each group.
 #[derive(Debug, Default)]
 struct Writing {
-    groups: Mutex<BTreeSet<u32>>,
+    groups: Mutex<BTreeMap<u32, usize>>,
     ended: Condvar,
 }
 
@@ -48,6 +49,7 @@ impl Default for Background {
     fn default() -> Self {
         Self {
             checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
+            removals: TaskPool::new("nf-remove", 1),
             writeback: TaskPool::new("nf-writeback", 1),
             loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
             writebacks: Arc::default(),
@@ -59,20 +61,35 @@ impl Default for Background {
 impl Background {
     /// Runs `write`, which changes the directory of `group`.
     pub(super) fn write_checkpoint(&self, group: u32, write: impl FnOnce() + Send + 'static) {
-        self.wait_for_checkpoint(group);
-        lock(&self.writing.groups).insert(group);
+        self.write(&self.checkpoints, group, write);
+    }
+
+    fn write(&self, pool: &TaskPool, group: u32, write: impl FnOnce() + Send + 'static) {
+        *lock(&self.writing.groups).entry(group).or_default() += 1;
         let writing = Arc::clone(&self.writing);
-        self.checkpoints.spawn(move || {
+        pool.spawn(move || {
             write();
-            lock(&writing.groups).remove(&group);
+            let mut groups = lock(&writing.groups);
+            let others = groups.remove(&group).map(|count| count - 1).filter(|&count| count > 0);
+            groups.extend(others.map(|count| (group, count)));
             writing.ended.notify_all();
         });
     }
 
+    /// Returns whether a thread changes the directory of `group`.
+    pub(super) fn is_writing(&self, group: u32) -> bool {
+        lock(&self.writing.groups).contains_key(&group)
+    }
+
     /// Returns once no thread changes the directory of `group`.
-    pub(super) fn wait_for_checkpoint(&self, group: u32) {
-        let waited = self.writing.ended.wait_while(lock(&self.writing.groups), |groups| groups.contains(&group));
+    pub(super) fn wait_for_writes(&self, group: u32) {
+        let waited = self.writing.ended.wait_while(lock(&self.writing.groups), |groups| groups.contains_key(&group));
         drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Runs `remove` after the removals that were queued before.
+    pub(super) fn remove(&self, remove: impl FnOnce() + Send + 'static) {
+        self.removals.spawn(remove);
     }
 
     /// Starts writing a range to the disk, so that a later fsync does not occupy it with many megabytes at once.

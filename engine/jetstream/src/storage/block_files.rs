@@ -13,6 +13,7 @@ use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, StorageError};
 
 use super::background::Background;
+use super::disposal::drop_later;
 use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
@@ -107,7 +108,7 @@ impl BlockFiles {
     /// may change or move its files.
     pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
         let background = lock(open).background();
-        background.wait_for_checkpoint(group_of(&directory));
+        background.wait_for_writes(group_of(&directory));
         create_directory(&directory)?;
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
@@ -299,9 +300,10 @@ impl BlockFiles {
 
 impl Drop for BlockFiles {
     fn drop(&mut self) {
-        // The caller may go on to remove the directory.
+        // The caller may go on to open the directory again.
         self.take_performed(true);
-        lock(&self.open).close_directory(self.number);
+        let open_files = lock(&self.open).take_directory(self.number);
+        drop(open_files);
     }
 }
 
@@ -560,9 +562,14 @@ impl BlockStorage for StreamFiles {
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         match self {
-            Self::Memory(files) => files.remove(name),
-            Self::Disk(files) => files.remove(name),
+            Self::Memory(files) => drop_later(files.take(name)),
+            Self::Disk(files) => files.remove(name)?,
         }
+        Ok(())
+    }
+
+    fn dispose(&mut self, garbage: Box<dyn Send>) {
+        drop_later(garbage);
     }
 
     fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {

@@ -2,22 +2,28 @@
 //!
 //! A received snapshot replaces the current directory by renaming. After a crash, either the old or the new state
 //! remains; `StreamDirs::open` cleans up an interrupted replacement.
+//!
+//! A directory is deleted by renaming it to `deleted-N`, which no stream opens. A background thread then removes it.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
 
+use super::background::Background;
 use super::block_files::{create_directory, sync_directory, BlockFiles};
 use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
 use super::failures::Failures;
 use super::file_cache::FileCache;
 use super::file_system::is_layered;
-use super::manifest::SharedManifest;
+use super::manifest::{Manifest, SharedManifest};
 use natsfleet_driver::sys::lock;
+
+const DELETED_PREFIX: &str = "deleted-";
 
 /// The directories of all streams.
 #[derive(Debug, Clone)]
@@ -29,6 +35,9 @@ pub(crate) struct StreamDirs {
     caches: Vec<Arc<Mutex<FileCache>>>,
     manifest: SharedManifest,
     failures: Failures,
+    background: Arc<Background>,
+    /// The number in the name of the next deleted directory.
+    next_deleted: Arc<AtomicU64>,
 }
 
 /// Returns which of `workers` stream workers a group belongs to. Groups have consecutive IDs.
@@ -53,6 +62,8 @@ impl StreamDirs {
             caches: (0..workers).map(|_| Arc::new(Mutex::new(whole.part(workers, failures.clone())))).collect(),
             manifest,
             failures,
+            background: whole.background(),
+            next_deleted: Arc::default(),
         }
     }
 
@@ -88,6 +99,34 @@ impl StreamDirs {
         self.streams.join(format!("{group}.lifted"))
     }
 
+    /// Frees the name of a directory now, and removes its files in the background. Returns false if it does not exist.
+    fn delete(&self, directory: &Path) -> io::Result<bool> {
+        if !directory.try_exists()? {
+            return Ok(false);
+        }
+        let next =
+            || self.streams.join(format!("{DELETED_PREFIX}{}", self.next_deleted.fetch_add(1, Ordering::Relaxed)));
+        let target = std::iter::repeat_with(next).find(|target| !target.exists()).unwrap_or_default();
+        match fs::rename(directory, &target) {
+            Ok(()) => self.remove_later(target),
+            // An overlay cannot rename a directory of a lower layer, and a full disk may lack the space for a name.
+            Err(_) => remove(directory)?,
+        }
+        Ok(true)
+    }
+
+    fn remove_later(&self, deleted: PathBuf) {
+        let failures = self.failures.clone();
+        self.background.remove(move || failures.note(&deleted, "removed", remove(&deleted)));
+    }
+
+    /// Removes the deleted directories that an earlier process has left, in the background.
+    pub(crate) fn remove_leftovers(&self) -> io::Result<()> {
+        let deleted = self.names()?.into_iter().filter(|name| name.starts_with(DELETED_PREFIX));
+        deleted.for_each(|name| self.remove_later(self.streams.join(name)));
+        Ok(())
+    }
+
     /// Renames a stream's directory. An overlay refuses that for one from a lower layer, so its files are first linked
     /// into a new directory, which takes its place.
     fn move_away(&self, group: u32, target: &Path) -> io::Result<()> {
@@ -118,18 +157,17 @@ impl StreamDirs {
         Ok(())
     }
 
+    /// Lists the entries of the directory that holds the streams.
+    fn names(&self) -> io::Result<Vec<String>> {
+        match fs::read_dir(&self.streams) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect(),
+        }
+    }
+
     /// Lists the groups that have files on disk.
     pub(crate) fn groups(&self) -> io::Result<Vec<u32>> {
-        let entries = match fs::read_dir(&self.streams) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
-        let mut groups = Vec::new();
-        for entry in entries {
-            let name = entry?.file_name();
-            groups.extend(name.to_str().and_then(|name| name.split('.').next()?.parse::<u32>().ok()));
-        }
-        Ok(groups)
+        Ok(self.names()?.iter().filter_map(|name| name.split('.').next()?.parse().ok()).collect())
     }
 
     /// Fails if a stream has a format that this release cannot read. Modifies nothing.
@@ -190,7 +228,7 @@ impl StreamDirs {
     /// Removes a partly received snapshot.
     pub(crate) fn abort_snapshot(&self, group: u32) {
         // Leftovers are removed by the next snapshot or restart.
-        self.failures.note(&self.incoming(group), "removed", remove(&self.incoming(group)));
+        self.failures.note(&self.incoming(group), "removed", self.delete(&self.incoming(group)).map(drop));
     }
 
     /// Opens a stream's directory, creating it if necessary.
@@ -201,8 +239,8 @@ impl StreamDirs {
         if former.exists() && !current.exists() {
             fs::rename(&former, &current)?;
         }
-        remove(&former)?;
-        remove(&self.incoming(group))?;
+        self.delete(&former)?;
+        self.delete(&self.incoming(group))?;
         BlockFiles::open(current, self.keys.clone(), self.cache(group))
     }
 
@@ -228,22 +266,29 @@ impl StreamDirs {
         }
     }
 
-    /// Makes `discard` durable.
-    pub(crate) fn sync_discards(&self) -> io::Result<()> {
-        let _synced = lock(&self.manifest).sync();
-        self.sync()
+    /// Calls `done` on another thread, once the directories that were discarded so far are durably removed.
+    pub(crate) fn finish_discards(&self, done: impl FnOnce() + Send + 'static) {
+        let dirs = self.clone();
+        self.background.remove(move || {
+            // The stream worker writes a manifest that has failed again, and reports the error.
+            let _synced = Manifest::sync_shared(&dirs.manifest);
+            dirs.failures.note(&dirs.streams, "synced", dirs.sync());
+            done();
+        });
     }
 
     /// Creates an empty staging directory.
     pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
-        remove(&self.incoming(group))?;
+        self.delete(&self.incoming(group))?;
         BlockFiles::open(self.incoming(group), self.keys.clone(), self.cache(group))
     }
 
     /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace` or `rollback_replace`.
     pub(crate) fn replace(&self, group: u32) -> io::Result<BlockFiles> {
         let (current, former) = (self.path(group), self.former(group));
-        remove(&former)?;
+        // Background writes go by path, and must not reach the new directory.
+        self.background.wait_for_writes(group);
+        self.delete(&former)?;
         self.forget(group);
         if current.exists() {
             self.move_away(group, &former)?;
@@ -258,12 +303,12 @@ impl StreamDirs {
 
     /// Removes the old files.
     pub(crate) fn commit_replace(&self, group: u32) -> io::Result<()> {
-        remove(&self.former(group))
+        self.delete(&self.former(group)).map(drop)
     }
 
     /// Discards the snapshot and restores the old files.
     pub(crate) fn rollback_replace(&self, group: u32) -> io::Result<()> {
-        remove(&self.path(group))?;
+        self.delete(&self.path(group))?;
         if self.former(group).try_exists()? {
             fs::rename(self.former(group), self.path(group))?;
         }
@@ -272,6 +317,7 @@ impl StreamDirs {
 
     /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
     pub(crate) fn quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        self.background.wait_for_writes(group);
         create_directory(&self.path(group))?;
         let target = self.prepare_quarantine(group, reason)?;
         self.forget(group);
@@ -304,14 +350,19 @@ impl StreamDirs {
         Ok(target)
     }
 
-    /// Removes all directories of a deleted stream. Returns true if it had any, and so needs `sync_discards`.
+    /// Returns whether a background thread changes the directory of a stream.
+    pub(crate) fn is_writing(&self, group: u32) -> bool {
+        self.background.is_writing(group)
+    }
+
+    /// Deletes all directories of a removed stream, once `is_writing` is false. Returns true if it had any, and so needs
+    /// `finish_discards`.
     pub(crate) fn discard(&self, group: u32) -> io::Result<bool> {
         let mut existed = lock(&self.manifest).forget_stream(group);
         for directory in
             [self.lifting(group), self.lifted(group), self.incoming(group), self.former(group), self.path(group)]
         {
-            existed |= directory.try_exists()?;
-            remove(&directory)?;
+            existed |= self.delete(&directory)?;
         }
         Ok(existed)
     }
@@ -319,10 +370,11 @@ impl StreamDirs {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use natsfleet_streams::store::BlockStorage;
 
     use super::*;
-    use crate::storage::manifest::Manifest;
 
     struct TempDir(PathBuf);
 
@@ -341,6 +393,32 @@ mod tests {
         (TempDir(directory), dirs)
     }
 
+    fn names_after_removals(dirs: &StreamDirs) -> Vec<String> {
+        let (sender, receiver) = mpsc::channel();
+        dirs.finish_discards(move || sender.send(()).unwrap());
+        receiver.recv().unwrap();
+        dirs.names().unwrap()
+    }
+
+    #[test]
+    fn discarded_directories_are_renamed_at_once_and_removed_in_the_background() {
+        let (_temp, dirs) = setup("background");
+        let (resume, paused) = mpsc::channel::<()>();
+        dirs.background.remove(move || _ = paused.recv());
+        assert!(dirs.discard(7).unwrap() && dirs.groups().unwrap().is_empty());
+        assert_eq!(fs::read(dirs.streams.join("deleted-1/state.0")).unwrap(), b"old");
+        drop(resume);
+        assert!(names_after_removals(&dirs).is_empty() && dirs.failures.take().is_empty());
+    }
+
+    #[test]
+    fn deleted_directory_of_an_earlier_process_is_removed() {
+        let (_temp, dirs) = setup("leftover");
+        fs::rename(dirs.incoming(7), dirs.streams.join("deleted-0")).unwrap();
+        dirs.remove_leftovers().unwrap();
+        assert_eq!(names_after_removals(&dirs), ["7"]);
+    }
+
     fn state(files: &BlockFiles) -> u64 {
         files.list().unwrap().iter().map(|(_, bytes)| *bytes).sum()
     }
@@ -357,7 +435,7 @@ mod tests {
         assert_eq!(state(&dirs.open(7).unwrap()), 5);
         assert_eq!(dirs.groups().unwrap(), [7]);
         assert!(dirs.discard(7).unwrap());
-        assert!(dirs.groups().unwrap().is_empty());
+        assert!(names_after_removals(&dirs).is_empty());
     }
 
     #[test]
@@ -377,7 +455,7 @@ mod tests {
         let (_temp, dirs) = setup("crash");
         fs::rename(dirs.path(7), dirs.former(7)).unwrap();
         assert_eq!(state(&dirs.open(7).unwrap()), 3);
-        assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+        assert_eq!(names_after_removals(&dirs), ["7"]);
     }
 
     #[test]
@@ -389,7 +467,7 @@ mod tests {
         fs::rename(dirs.path(7), dirs.lifted(7)).unwrap();
         fs::create_dir(dirs.path(7)).unwrap();
         assert_eq!(state(&dirs.open_lazily(7).unwrap()), 3);
-        assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+        assert_eq!(names_after_removals(&dirs), ["7"]);
     }
 
     #[test]
@@ -397,7 +475,8 @@ mod tests {
         let (_temp, dirs) = setup("noted");
         fs::write(dirs.incoming(8), b"no directory").unwrap();
         dirs.abort_snapshot(8);
-        assert!(dirs.failures.take()[0].contains("8.incoming cannot be removed: Not a directory"));
+        assert!(names_after_removals(&dirs).contains(&"deleted-0".into()));
+        assert!(dirs.failures.take()[0].contains("deleted-0 cannot be removed: Not a directory"));
     }
 
     #[test]
@@ -409,5 +488,6 @@ mod tests {
         assert_ne!(first, second);
         assert_eq!(fs::read_to_string(first.with_extension("txt")).unwrap(), "for a test\n");
         assert_eq!(fs::read(first.join("state.0")).unwrap(), b"old");
+        assert!(names_after_removals(&dirs).is_empty());
     }
 }

@@ -122,9 +122,10 @@ impl FileCache {
         self.files.retain(|key, _| key.1 != name);
     }
 
-    pub(crate) fn close_directory(&mut self, number: u64) {
+    /// Takes the open files of a directory. Closing a deleted file frees its blocks, so the caller does that unlocked.
+    pub(crate) fn take_directory(&mut self, number: u64) -> Vec<EncryptedFile> {
         let all = FileKey(number, FileName::Block(0))..FileKey(number + 1, FileName::Block(0));
         let keys: Vec<FileKey> = self.files.range(all).map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|key| self.close(key));
+        keys.iter().filter_map(|key| self.files.remove(key)).map(|cached| cached.content).collect()
     }
 }

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use natsfleet_driver::sys::lock;
 use natsfleet_streams::formats::MANIFEST;
 use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 
@@ -198,6 +199,15 @@ impl Manifest {
         let mut stored = vec![0; self.image.len()];
         let is_whole = is_linked(file, &self.path)? && file.metadata()?.len() == stored.len() as u64;
         Ok(is_whole && file.read_exact_at(&mut stored, 0).map(|()| stored == self.image)?)
+    }
+
+    /// Like `sync`, for a background thread: the stream worker can lock the manifest during the fsync.
+    pub(super) fn sync_shared(manifest: &Mutex<Self>) -> io::Result<()> {
+        let file = lock(manifest).file.clone();
+        match file.map(|file| file.sync_data()) {
+            Some(Ok(())) => Ok(()),
+            _ => lock(manifest).write(),
+        }
     }
 
     /// Makes all records durable.

@@ -21,9 +21,11 @@ use crate::replication::snapshot_transfer;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
+use crate::storage::disposal::drop_later;
 use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;
+const POLL_NS: u64 = 2_000_000;
 
 /// Keeps each stream's files, Raft group and table entry consistent while the stream is created, replaced or removed.
 pub(super) struct Lifecycle {
@@ -34,6 +36,8 @@ pub(super) struct Lifecycle {
     diverged: BTreeSet<u32>,
     /// Group and request IDs of removed streams whose files are not yet deleted.
     removed: Vec<(u32, u64)>,
+    /// A background thread still writes to the directory of one of them.
+    awaits_writes: bool,
     /// The directories that an earlier process left are known to be durable.
     are_dirs_synced: bool,
     clock: Clock,
@@ -71,7 +75,8 @@ pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
 
 impl Lifecycle {
     pub(super) fn new(dirs: StreamDirs, recovered: BTreeSet<u32>, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { dirs, recovered, diverged: BTreeSet::new(), removed: Vec::new(), are_dirs_synced: false, clock, events }
+        let (diverged, removed) = Default::default();
+        Self { dirs, recovered, diverged, removed, awaits_writes: false, are_dirs_synced: false, clock, events }
     }
 
     /// Returns true once every stream in the WAL has been opened or removed.
@@ -393,7 +398,9 @@ impl Lifecycle {
         match stream {
             Ok(mut stream) => {
                 consolidate(raft, &mut stream).map_err(|fault| fault.to_string())?;
-                if stream.bytes() == 0 && !has_blocks {
+                let is_empty = stream.bytes() == 0 && !has_blocks;
+                drop_later(stream);
+                if is_empty {
                     return Ok(());
                 }
             }
@@ -419,21 +426,36 @@ impl Lifecycle {
         self.removed.push((group, request_id));
     }
 
-    /// Deletes the files of removed streams once the WAL has recorded the removal.
+    /// Returns when to check again whether the background writes of a removed stream have ended.
+    pub(super) fn due_ns(&self) -> Option<u64> {
+        self.awaits_writes.then(|| self.clock.elapsed_ns() + POLL_NS)
+    }
+
+    /// Deletes the files of removed streams once the WAL has recorded the removal. The requests are answered when the
+    /// files are gone.
     pub(super) fn delete_removed_files(&mut self, raft: &Raft) {
+        self.awaits_writes = false;
         if self.removed.is_empty() || raft.fault().is_some() {
             return;
         }
-        let removed = std::mem::take(&mut self.removed);
-        let mut results: Vec<_> = removed.iter().map(|(group, _)| self.dirs.discard(*group)).collect();
-        if results.iter().any(|result| matches!(result, Ok(true))) {
-            results.push(self.dirs.sync_discards().map(|()| false));
+        let mut with_files = Vec::new();
+        for (group, request_id) in self.removed.extract_if(.., |(group, _)| !self.dirs.is_writing(*group)) {
+            let had_files = self.dirs.discard(group).unwrap_or_else(|error| {
+                self.events.warn(format!("files of a deleted stream could not be removed: {error}"));
+                true
+            });
+            match had_files {
+                true => with_files.push(request_id),
+                false => self.events.reply(request_id, OperationReply::Done(())),
+            }
         }
-        for error in results.into_iter().filter_map(Result::err) {
-            self.events.warn(format!("files of a deleted stream could not be removed: {error}"));
-        }
-        for (_, request_id) in removed {
-            self.events.reply(request_id, OperationReply::Done(()));
+        self.awaits_writes = !self.removed.is_empty();
+        if !with_files.is_empty() {
+            let events = Arc::clone(&self.events);
+            self.dirs.finish_discards(move || {
+                with_files.into_iter().for_each(|request_id| events.reply(request_id, OperationReply::Done(())));
+                events.wake();
+            });
         }
     }
 

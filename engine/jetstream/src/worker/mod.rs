@@ -137,6 +137,7 @@ impl StreamWorker {
         };
         let opened = MultiRaft::open(files, settings, 0);
         let (mut raft, recovered) = opened.map_err(|fault| std::io::Error::other(fault.to_string()))?;
+        dirs.remove_leftovers()?;
         let stamp = Stamp::new(&node.directory);
         if stamp.is_copied() && raft.is_shared() {
             raft.renew_identity(0);
@@ -213,7 +214,7 @@ impl StreamWorker {
             let timeout = self.timeout().into_iter().chain(natsfleet_driver::allocator::release_unused()).min();
             self.run_once(timeout);
             if self.replicas.memory_budget().take_shrunk() {
-                natsfleet_driver::allocator::trim();
+                crate::storage::disposal::trim_later();
             }
         }
         if self.state == State::Stopping {
@@ -448,6 +449,7 @@ impl StreamWorker {
             .chain(self.transfers.due_ns())
             .chain(self.space.due_ns())
             .chain(self.checkpoints.due_ns())
+            .chain(self.lifecycle.due_ns())
             .chain(self.reencryption.due_ns())
             .chain([self.file_checks.due_ns()])
             .min()

@@ -122,6 +122,8 @@ pub trait BlockStorage {
     }
     /// Removes the file. A missing file is not an error.
     fn remove(&mut self, name: FileName) -> Result<(), StorageError>;
+    /// Drops a large part of the store's memory, on another thread if there is one.
+    fn dispose(&mut self, _garbage: Box<dyn Send>) {}
     /// Keeps a file for the operator before its damaged messages, from `first_seq` on, are removed.
     fn quarantine(&mut self, _name: FileName, _first_seq: u64) -> Result<(), StorageError> {
         Ok(())
@@ -147,6 +149,13 @@ pub trait BlockStorage {
 pub struct MemoryBlocks {
     files: BTreeMap<FileName, Vec<u8>>,
     bytes: usize,
+}
+
+impl MemoryBlocks {
+    /// Removes a file and returns its content.
+    pub fn take(&mut self, name: FileName) -> Option<Vec<u8>> {
+        self.files.remove(&name).inspect(|file| self.bytes -= file.len())
+    }
 }
 
 impl BlockStorage for MemoryBlocks {
@@ -188,7 +197,7 @@ impl BlockStorage for MemoryBlocks {
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
-        self.bytes -= self.files.remove(&name).map_or(0, |old| old.len());
+        self.take(name);
         Ok(())
     }
 

@@ -514,10 +514,11 @@ impl<B: BlockStorage> Store<B> {
         self.has_active_block = false;
         self.tail = Tail::default();
         self.unwritten_tails.clear();
-        for segment in std::mem::take(&mut self.segments) {
-            self.retire_segment(&segment);
-        }
-        self.subjects.clear();
+        let segments = std::mem::take(&mut self.segments);
+        segments.iter().for_each(|segment| self.retire_segment(segment));
+        let subjects = std::mem::replace(&mut self.subjects, Subjects::new(self.options.seed));
+        self.subjects.epoch = subjects.epoch + 1;
+        self.blocks.dispose(Box::new((segments, subjects)));
         self.loading.miscounted = None;
         (self.damage.corrupt, self.damage.faulted, self.copies, self.lost) = Default::default();
         self.totals = Totals { messages: 0, bytes: 0, first_seq: self.totals.last_seq + 1, ..self.totals };

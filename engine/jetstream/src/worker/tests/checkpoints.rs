@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Cluster, CONFIG, GROUP};
-use crate::interface::Operation;
+use crate::interface::{Operation, StreamEvent};
 
 /// Starts the two checkpoints that release a stream's log.
 fn start_checkpoints(cluster: &mut Cluster) {
@@ -49,7 +49,12 @@ fn stream_removed_during_a_checkpoint_leaves_no_files() {
     cluster.publish(10, b"one");
     start_checkpoints(&mut cluster);
     cluster.worker(1).submit(Operation::RemoveStream { group: GROUP }, 2);
-    let directory = cluster.store_dir(1).join(format!("streams/{GROUP}"));
-    cluster.wait_for("the files to be removed", |_| !directory.exists());
+    let is_reply = |event: &StreamEvent| matches!(event, StreamEvent::RequestCompleted { request_id: 2, .. });
+    while !cluster.member(1).events.iter().any(is_reply) {
+        // Other threads do the work, so the number of steps has no limit.
+        cluster.step();
+        std::thread::yield_now();
+    }
+    assert_eq!(fs::read_dir(cluster.store_dir(1).join("streams")).unwrap().count(), 0);
     assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
 }
