@@ -274,6 +274,7 @@ impl Leader {
         let (before, setup, config) =
             (archive(&mut self.stream), self.stream.setup().clone(), self.stream.config().clone());
         self.stream.checkpoint().expect("the storage works");
+        self.stream.rewrite_all();
         let (mut stream, report) = Stream::open(setup, config, self.stream.into_blocks()).expect("the stream opens");
         assert_eq!(report.warnings, [""; 0]);
         assert!(archive(&mut stream) == before, "a restart changed the messages");

@@ -88,6 +88,7 @@ async def prepare(directory: Path, setting: Setting, plans: Sequence[StreamPlan]
         await nodes.wait_healthy(*nodes.names)
         if setting.is_clustered:
             await nodes.stop(LAGGING)
+        await wait_compressed(past)
         await write_tail(nodes, past)
         if setting.is_clustered:
             await nodes.kill(INTACT)
@@ -95,6 +96,14 @@ async def prepare(directory: Path, setting: Setting, plans: Sequence[StreamPlan]
     unknown = unknown_files(past.history().store)
     assert not unknown, f"the store holds files that are missing from KINDS in tests/faults/damage/files.py: {unknown}"
     return past
+
+
+async def wait_compressed(past: Past) -> None:
+    """Wait for a compressed block in each stream that has compression. It is written in the background."""
+    directories = [past.stream_directory(ledger.name) for ledger in past.ledgers if ledger.plan.is_compressed]
+    await eventually(
+        lambda: all(any(directory.glob("*.s2")) for directory in directories), within_s=SETTLE_S, what="compression"
+    )
 
 
 async def write_tail(nodes: Nodes, past: Past) -> None:

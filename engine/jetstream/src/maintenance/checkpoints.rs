@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use natsfleet_streams::store::StorageError;
 
+use super::rewrites::Rewrites;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
@@ -22,6 +23,8 @@ use crate::storage::wal::{Raft, WalSize, META};
 /// size.
 const INTERVAL_BYTES_MAX: u64 = 32 << 20;
 const COST_MULTIPLE: u64 = 4;
+/// A smaller checkpoint is worth writing for any space that it frees.
+const CHEAP_BYTES: u64 = 1 << 20;
 /// The worker waits for a stream's checkpoint once this many intervals were logged since it started.
 const OVERDUE_INTERVALS: u64 = 4;
 /// Queued checkpoints wait while this many are being written.
@@ -42,6 +45,11 @@ enum Rounds {
     Two,
 }
 
+/// Returns the space that checkpoints of a stream must free to be worth their own writes.
+fn cost_bytes(replica: &Replica) -> u64 {
+    replica.stream().checkpoint_bytes().saturating_sub(CHEAP_BYTES)
+}
+
 /// Pending checkpoint and space reclamation work.
 pub(crate) struct Checkpoints {
     /// Groups that must checkpoint to release their WAL entries.
@@ -59,6 +67,7 @@ pub(crate) struct Checkpoints {
     is_marked: bool,
     must_flush: bool,
     is_flushing: bool,
+    rewrites: Rewrites,
     has_work: bool,
     due_ns: u64,
     /// The results of the latest disk measurement.
@@ -82,6 +91,7 @@ impl Checkpoints {
             is_marked,
             must_flush: is_marked,
             is_flushing: false,
+            rewrites: Rewrites::default(),
             has_work: true,
             due_ns: 0,
             wal_size,
@@ -95,20 +105,28 @@ impl Checkpoints {
         self.has_work = true;
     }
 
-    /// Resumes the secure deletes of a newly opened stream. One that has only the WAL left is assumed to belong to it.
+    /// Resumes the rewrites and secure deletes of a newly opened stream. A secure delete that has only the WAL left is
+    /// assumed to belong to it.
     pub(crate) fn on_stream_opened(&mut self, group: u32, applied: u64, is_erasing: bool) {
         if is_erasing || (self.is_marked && applied > 0) {
             self.erased.insert(group, applied);
             self.has_work = true;
         }
+        self.on_changed(group);
+    }
+
+    /// Has a stream searched for blocks to compact or compress.
+    pub(crate) fn on_changed(&mut self, group: u32) {
+        self.rewrites.on_changed(group, self.clock.elapsed_ns());
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
         if !self.queued.is_empty() && self.running.len() < RUNNING_MAX {
             return Some(0);
         }
-        let poll_ns = (!self.running.is_empty()).then(|| self.clock.elapsed_ns() + POLL_NS);
-        poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).min()
+        let poll_ns =
+            (!self.running.is_empty() || self.rewrites.is_running()).then(|| self.clock.elapsed_ns() + POLL_NS);
+        poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).chain(self.rewrites.due_ns()).min()
     }
 
     pub(super) fn on_wal_resized(&mut self, wal_size: WalSize) {
@@ -138,6 +156,7 @@ impl Checkpoints {
             self.with_garbage.insert(group);
             self.has_work = true;
         }
+        self.on_changed(group);
         let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
         let interval = interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE);
         let intervals = if replica.stream().is_checkpointing() { OVERDUE_INTERVALS } else { 1 };
@@ -187,7 +206,7 @@ impl Checkpoints {
             self.handle_outcome(raft, replica, outcome);
         }
         if replicas.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
-            // Compaction or compression has found damage.
+            // The checkpoint has found a block missing, or could not delete or overwrite something.
             replicas.process_effects(group);
         }
         if rounds == Rounds::Two {
@@ -214,7 +233,8 @@ impl Checkpoints {
         }
         match outcome {
             CheckpointOutcome::Written { released_to } => {
-                raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns())
+                raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns());
+                self.rewrites.on_checkpoint_written(setup.group);
             }
             CheckpointOutcome::StillFailing => {}
             CheckpointOutcome::Failed(fault) => {
@@ -223,11 +243,12 @@ impl Checkpoints {
         }
     }
 
-    /// Handles the background checkpoints that have ended. With `wait`, that is all that were running.
+    /// Handles the background checkpoints and rewrites that have ended. With `wait`, that is all that were running.
     pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
         for group in self.running.keys().copied().collect::<Vec<_>>() {
             self.finish(raft, replicas, group, wait);
         }
+        self.rewrites.finish_running(replicas, wait, self.clock.elapsed_ns());
     }
 
     /// Brings both of a stream's checkpoints up to date. A third one overwrites what was securely deleted.
@@ -240,7 +261,7 @@ impl Checkpoints {
         }
     }
 
-    /// Starts queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
+    /// Starts rewrites, and queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
     pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &mut Replicas, all_open: bool) {
         let now_ns = self.clock.elapsed_ns();
         self.finish_running(raft, replicas, false);
@@ -248,6 +269,11 @@ impl Checkpoints {
             self.due_ns = now_ns + RECLAIM_NS;
             self.reclaim(raft, replicas, all_open, now_ns);
         }
+        let settled = self.rewrites.run(replicas, now_ns);
+        let is_worthwhile = |replica: &Replica| {
+            replica.stream().store().reclaimable_bytes() > if self.is_disk_full { 0 } else { cost_bytes(replica) }
+        };
+        self.queued.extend(settled.into_iter().filter(|&group| replicas.get(group).is_some_and(is_worthwhile)));
         while self.running.len() < RUNNING_MAX {
             let Some(group) = self.queued.pop_first() else { break };
             match group {
@@ -265,12 +291,11 @@ impl Checkpoints {
     fn reclaim(&mut self, raft: &mut Raft, replicas: &Replicas, all_open: bool, now_ns: u64) {
         self.with_garbage
             .retain(|&group| replicas.get(group).is_some_and(|replica| replica.stream().garbage_bytes() > 0));
-        let should_reclaim = |group: &&u32| {
-            self.is_disk_full
-                || replicas
-                    .get(**group)
-                    .is_some_and(|replica| replica.stream().garbage_bytes() * 4 > replica.stream().bytes())
+        let is_worthwhile = |replica: &Replica| {
+            let garbage = replica.stream().garbage_bytes();
+            garbage * 4 > replica.stream().bytes() && garbage > cost_bytes(replica) * COST_MULTIPLE
         };
+        let should_reclaim = |group: &&u32| self.is_disk_full || replicas.get(**group).is_some_and(is_worthwhile);
         self.queued.extend(self.with_garbage.iter().filter(should_reclaim));
         self.queued.append(&mut self.failed);
 

@@ -1,4 +1,4 @@
-//! A node's background work on stream files: checkpoints, removals, writeback and loading (ADR-0041).
+//! A node's background work on stream files: checkpoints, rewrites, removals, writeback and loading (ADR-0041).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::task_pool::TaskPool;
@@ -13,6 +14,8 @@ use natsfleet_driver::sys::lock;
 
 /// Concurrent fsyncs share the file system's journal commits.
 const CHECKPOINT_THREADS: usize = 4;
+/// No more rewrites than this are started, so none waits in a queue.
+pub(crate) const REWRITE_THREADS: usize = 2;
 const LOAD_THREADS: usize = 4;
 /// On a busy CPU, replaying a backlog yields to live traffic.
 const LOAD_NICE: i32 = 15;
@@ -23,6 +26,7 @@ const WRITEBACKS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Background {
     checkpoints: TaskPool,
+    rewrites: TaskPool,
     removals: TaskPool,
     writeback: TaskPool,
     loads: TaskPool,
@@ -37,6 +41,34 @@ struct Writing {
     ended: Condvar,
 }
 
+/// The result of a task that runs on another thread, if there is one.
+#[derive(Debug)]
+pub(super) struct Pending<T>(Option<Receiver<T>>);
+
+impl<T> Default for Pending<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T: Send + 'static> Pending<T> {
+    /// Returns a task that runs `work` and passes its result to `take`.
+    pub(super) fn start(&mut self, work: impl FnOnce() -> T + Send + 'static) -> impl FnOnce() + Send + 'static {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.0 = Some(receiver);
+        // The receiver is kept until it has the result.
+        move || drop(sender.send(work()))
+    }
+
+    /// Returns the result once the task has ended, and waits for that if `wait` is set.
+    pub(super) fn take(&mut self, wait: bool) -> Option<T> {
+        let receiver = self.0.as_ref()?;
+        let result = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
+        self.0 = None;
+        Some(result)
+    }
+}
+
 /// Starts writing a range to the disk without waiting for it. Errors are left to the later fsync.
 pub(super) fn start_writeback(file: &File, range: Range<u64>) {
     if let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) {
@@ -49,6 +81,7 @@ impl Default for Background {
     fn default() -> Self {
         Self {
             checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
+            rewrites: TaskPool::new("nf-rewrite", REWRITE_THREADS),
             removals: TaskPool::new("nf-remove", 1),
             writeback: TaskPool::new("nf-writeback", 1),
             loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
@@ -62,6 +95,11 @@ impl Background {
     /// Runs `write`, which changes the directory of `group`.
     pub(super) fn write_checkpoint(&self, group: u32, write: impl FnOnce() + Send + 'static) {
         self.write(&self.checkpoints, group, write);
+    }
+
+    /// Like `write_checkpoint`, for the compaction or compression of blocks.
+    pub(super) fn rewrite(&self, group: u32, write: impl FnOnce() + Send + 'static) {
+        self.write(&self.rewrites, group, write);
     }
 
     fn write(&self, pool: &TaskPool, group: u32, write: impl FnOnce() + Send + 'static) {

@@ -6,13 +6,14 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, StorageError};
+use natsfleet_streams::store::{
+    BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, Rewrite, StorageError,
+};
 
-use super::background::Background;
+use super::background::{Background, Pending};
 use super::disposal::drop_later;
 use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
 use super::erase_journal;
@@ -65,8 +66,8 @@ pub(crate) struct BlockFiles {
     /// Erased ranges that the next `sync` writes, because that takes a journal in an authenticated file, and a copy of a
     /// file that has another name.
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
-    /// Yields the checkpoint that is being written in the background.
-    checkpoint: Option<Receiver<CheckpointWrites>>,
+    checkpoint: Pending<CheckpointWrites>,
+    rewrite: Pending<Rewrite>,
     loads: Loads,
     failures: Failures,
 }
@@ -104,7 +105,7 @@ fn group_of(directory: &Path) -> u32 {
 }
 
 impl BlockFiles {
-    /// Opens the directory, creating it if necessary. A checkpoint that the stream is writing ends first, so the caller
+    /// Opens the directory, creating it if necessary. What the stream writes in the background ends first, so the caller
     /// may change or move its files.
     pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
         let background = lock(open).background();
@@ -162,7 +163,8 @@ impl BlockFiles {
             writes_checkpoint: false,
             presence: Presence::Created,
             erased,
-            checkpoint: None,
+            checkpoint: Pending::default(),
+            rewrite: Pending::default(),
             loads: Loads::default(),
             failures: Failures::default(),
         }
@@ -170,6 +172,13 @@ impl BlockFiles {
 
     fn background(&self) -> Arc<Background> {
         lock(&self.open).background()
+    }
+
+    /// Returns the same files with descriptors of their own, for another thread.
+    fn for_background(&self) -> Self {
+        let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
+        (files.is_writable, files.failures) = (self.is_writable, self.failures.clone());
+        files
     }
 
     fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
@@ -265,6 +274,18 @@ impl BlockFiles {
         self.replace_file(name, &bytes, false).map_err(|error| to_storage_error(&error))
     }
 
+    /// Removes the blocks that a crash has left partly written. A secure delete would not reach the messages in them.
+    pub(super) fn remove_partial_blocks(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let name = entry.file_name().to_str().and_then(|text| FileName::parse(text.strip_suffix(TEMP_SUFFIX)?));
+            if matches!(name, Some(FileName::Block(_) | FileName::Compressed(_))) {
+                self.failures.remove_file(&entry.path());
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the files that are plaintext or under an earlier key, and removes temporary files left by a crash.
     pub(crate) fn files_to_rewrite(&self) -> io::Result<Vec<FileName>> {
         let mut names = Vec::new();
@@ -302,6 +323,7 @@ impl Drop for BlockFiles {
     fn drop(&mut self) {
         // The caller may go on to open the directory again.
         self.take_performed(true);
+        self.take_rewritten(true);
         let open_files = lock(&self.open).take_directory(self.number);
         drop(open_files);
     }
@@ -422,24 +444,33 @@ impl BlockStorage for BlockFiles {
             return Some(writes);
         }
         writes.superseded_files().for_each(|name| self.close_cached(name));
-        let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
-        (files.is_writable, files.writes_checkpoint, files.failures) = (self.is_writable, true, self.failures.clone());
-        let (sender, receiver) = mpsc::sync_channel(1);
-        self.checkpoint = Some(receiver);
-        self.background().write_checkpoint(self.group, move || {
+        let mut files = self.for_background();
+        files.writes_checkpoint = true;
+        let task = self.checkpoint.start(move || {
             writes.perform(&mut files);
-            drop(files);
-            // The receiver is kept until it has the result.
-            let _sent = sender.send(writes);
+            writes
         });
+        self.background().write_checkpoint(self.group, task);
         None
     }
 
     fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
-        let receiver = self.checkpoint.as_ref()?;
-        let writes = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
-        self.checkpoint = None;
-        Some(writes)
+        self.checkpoint.take(wait)
+    }
+
+    fn rewrite_later(&mut self, mut rewrite: Rewrite) -> Option<Rewrite> {
+        rewrite.superseded_files().for_each(|name| self.close_cached(name));
+        let mut files = self.for_background();
+        let task = self.rewrite.start(move || {
+            rewrite.perform(&mut files);
+            rewrite
+        });
+        self.background().rewrite(self.group, task);
+        None
+    }
+
+    fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
+        self.rewrite.take(wait)
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
@@ -483,7 +514,11 @@ impl BlockStorage for BlockFiles {
                     true => self.open_file(name, false).and_then(|file| file.length()),
                     false => entry.metadata().map(|metadata| metadata.len()),
                 };
-                found.push((name, length.map_err(|error| to_storage_error(&error))?));
+                match length {
+                    // A background thread has removed the file since it was listed.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    length => found.push((name, length.map_err(|error| to_storage_error(&error))?)),
+                }
             }
         }
         Ok(found)
@@ -611,6 +646,20 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.take_performed(wait),
             Self::Disk(files) => files.take_performed(wait),
+        }
+    }
+
+    fn rewrite_later(&mut self, rewrite: Rewrite) -> Option<Rewrite> {
+        match self {
+            Self::Memory(files) => files.rewrite_later(rewrite),
+            Self::Disk(files) => files.rewrite_later(rewrite),
+        }
+    }
+
+    fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
+        match self {
+            Self::Memory(files) => files.take_rewritten(wait),
+            Self::Disk(files) => files.take_rewritten(wait),
         }
     }
 

@@ -249,13 +249,14 @@ impl StreamDirs {
     pub(crate) fn open_lazily(&self, group: u32) -> io::Result<BlockFiles> {
         let current = self.path(group);
         let is_lifting = self.lifting(group).try_exists()? || self.lifted(group).try_exists()?;
-        if is_lifting || self.former(group).try_exists()? || self.incoming(group).try_exists()? {
-            self.open(group)
+        let files = if is_lifting || self.former(group).try_exists()? || self.incoming(group).try_exists()? {
+            self.open(group)?
         } else if current.try_exists()? {
-            BlockFiles::attach(current, self.keys.clone(), self.cache(group))
+            BlockFiles::attach(current, self.keys.clone(), self.cache(group))?
         } else {
-            Ok(BlockFiles::open_missing(current, self.keys.clone(), self.cache(group)))
-        }
+            return Ok(BlockFiles::open_missing(current, self.keys.clone(), self.cache(group)));
+        };
+        files.remove_partial_blocks().map(|()| files)
     }
 
     /// Makes the creation and removal of directories durable.
@@ -448,6 +449,15 @@ mod tests {
         drop(files);
         assert_eq!(fs::read(dirs.path(8).join("state.0")).unwrap(), b"empty");
         assert_eq!(state(&dirs.open_lazily(8).unwrap()), 10);
+    }
+
+    #[test]
+    fn blocks_that_a_crash_has_left_partly_written_are_removed() {
+        let (_temp, dirs) = setup("partial");
+        ["1.blk.new", "2.s2.new"].iter().for_each(|name| fs::write(dirs.path(7).join(name), b"secret").unwrap());
+        dirs.open_lazily(7).unwrap();
+        assert_eq!(fs::read_dir(dirs.path(7)).unwrap().count(), 1);
+        assert_eq!(names_after_removals(&dirs), ["7"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The files of a store: WAL segments, stream blocks and checkpoints, and their encryption.
 
-mod background;
+pub(crate) mod background;
 pub(crate) mod block_files;
 pub(crate) mod checkpoint_files;
 pub(crate) mod directories;

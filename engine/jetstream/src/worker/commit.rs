@@ -92,6 +92,11 @@ impl StreamWorker {
                 SnapshotEvent::ChunkReceived { group: META, index, number, last, data } => {
                     self.meta.receive_chunk(&mut self.raft, (index, number), last, &data);
                 }
+                SnapshotEvent::ChunkReceived { group, last: true, .. } => {
+                    self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot);
+                    // A snapshot has plain blocks.
+                    self.checkpoints.on_changed(group);
+                }
                 _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
             }
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, StorageError};
+use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, Rewrite, StorageError};
 use natsfleet_streams::wal::PayloadFile;
 
 use crate::rng::SimRng;
@@ -89,6 +89,8 @@ struct Files {
     block_bytes_max: Option<u32>,
     /// `None` if the store writes its checkpoints itself.
     background: Option<Background>,
+    /// The rewrite that another thread would perform, and whether it has.
+    rewrite: Option<(Rewrite, bool)>,
 }
 
 /// The state of a checkpoint that another thread would write.
@@ -145,14 +147,24 @@ impl FaultyBlocks {
         was_waiting
     }
 
+    /// Performs the rewrite that was started in the background. Returns false if none was waiting.
+    pub fn perform_waiting_rewrite(&mut self) -> bool {
+        let waiting = self.0.borrow_mut().rewrite.take_if(|(_, is_performed)| !*is_performed);
+        let Some((mut rewrite, _)) = waiting else { return false };
+        rewrite.perform(self);
+        self.0.borrow_mut().rewrite = Some((rewrite, true));
+        true
+    }
+
     /// Returns whether the crash that `crash_after` has arranged has happened.
     pub fn has_crashed(&self) -> bool {
         self.0.borrow().has_crashed
     }
 
-    /// Drops the checkpoint that a process was writing, and ends the faults.
+    /// Drops what a process was writing in the background, and ends the faults.
     pub fn end_process(&self) {
         self.replace_background(Background::Idle);
+        self.0.borrow_mut().rewrite = None;
         self.clear_faults();
     }
 
@@ -301,6 +313,22 @@ impl BlockStorage for FaultyBlocks {
             Background::Performed(writes) => Some(writes),
             other => self.replace_background(other).and(None),
         }
+    }
+
+    fn rewrite_later(&mut self, rewrite: Rewrite) -> Option<Rewrite> {
+        let files = &mut *self.0.borrow_mut();
+        if files.background.is_none() {
+            return Some(rewrite);
+        }
+        files.rewrite = Some((rewrite, false));
+        None
+    }
+
+    fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
+        if wait {
+            self.perform_waiting_rewrite();
+        }
+        self.0.borrow_mut().rewrite.take_if(|(_, is_performed)| *is_performed).map(|(rewrite, _)| rewrite)
     }
 
     fn index_cache(&self) -> IndexCache {

@@ -140,6 +140,7 @@ impl SimStream {
     pub fn checkpoint(&mut self, model: ModelState) -> Option<u64> {
         self.checkpoints.insert(model.index, model);
         let needed = self.stream.as_mut()?.checkpoint().ok()?;
+        self.stream.as_mut()?.rewrite_all();
         self.checkpoints = self.checkpoints.split_off(&needed);
         Some(needed)
     }

@@ -87,8 +87,6 @@ pub struct Replica {
     pub has_damage: bool,
     /// The checkpoints that were written since the files were opened.
     pub checkpoints: usize,
-    /// The last sequence at the start of the previous checkpoint.
-    checkpointed_seq: Option<u64>,
     /// What the server would have logged last.
     pub last_finding: String,
     repair: Option<Repair>,
@@ -130,7 +128,6 @@ impl Replica {
             applied_max: report.applied,
             has_damage: false,
             checkpoints: 0,
-            checkpointed_seq: None,
             last_finding: String::new(),
             repair: None,
             repair_ns: 0,
@@ -203,19 +200,28 @@ impl Replica {
         self.blocks.list().into_iter().flatten().map(|(name, _)| name).collect()
     }
 
-    /// Writes a checkpoint and waits for it.
+    /// Writes a checkpoint, compacts and compresses blocks, and waits for all that.
     pub fn checkpoint(&mut self, outcome: &mut ReplayOutcome) {
-        let (before, last_seq) = (self.files(), self.stream.store().totals().last_seq);
+        let before = self.files();
         let written = self.stream.checkpoint();
-        let is_unchanged = self.checkpointed_seq == Some(last_seq);
-        self.checkpointed_seq = written.is_ok().then_some(last_seq);
         self.on_written(written);
-        let after = self.files();
-        let has_new = |is_kind: fn(&FileName) -> bool| usize::from(after.difference(&before).any(is_kind));
-        outcome.seals += has_new(|name| matches!(name, FileName::Index(_)));
-        outcome.compressions += has_new(|name| matches!(name, FileName::Compressed(_)));
-        if is_unchanged {
-            outcome.compactions += has_new(|name| matches!(name, FileName::Block(_) | FileName::Compressed(_)));
+        let checkpointed = self.files();
+        self.stream.rewrite_all();
+        let rewritten = self.files();
+        let is_new = |name: FileName| !checkpointed.contains(&name);
+        outcome.seals += usize::from(checkpointed.difference(&before).any(|name| matches!(name, FileName::Index(_))));
+        let new = || rewritten.difference(&checkpointed).copied();
+        outcome.compressions += usize::from(new().any(|name| matches!(name, FileName::Compressed(_))));
+        // Only compaction writes a block with a new number.
+        outcome.compactions += usize::from(new().any(
+            |name| matches!(name, FileName::Block(block) | FileName::Compressed(block) if is_new(FileName::Block(block))),
+        ));
+    }
+
+    /// Takes a background rewrite one step further: starts it, writes its file, or takes its result.
+    pub fn advance_rewrite(&mut self, spares_oldest: bool) {
+        if !self.stream.start_rewrite(spares_oldest) && !self.blocks.perform_waiting_rewrite() {
+            self.stream.finish_rewrite(false);
         }
     }
 

@@ -238,9 +238,12 @@ impl World {
             let (applied, files) = (replica.stream.applied(), replica.blocks.list().unwrap_or_default());
             eprintln!("disturbance {kind} of replica {at} at entry {applied}, with {files:?}");
         }
+        if kind % 3 == 0 {
+            replica.advance_rewrite(kind % 4 == 0);
+        }
         match kind {
-            0..12 => replica.checkpoint(&mut self.clients.outcome),
-            12..36 => replica.advance_checkpoint(),
+            0..6 => replica.checkpoint(&mut self.clients.outcome),
+            6..36 => replica.advance_checkpoint(),
             36..44 => replica.blocks.crash_after(rng.below(14)),
             44..48 => return self.crash(at),
             48..54 => return self.compare(at),
@@ -444,7 +447,7 @@ impl World {
         let (moment, first) = (self.moment(), self.reference.store().totals().last_seq + 1);
         self.clients.load(3 * BLOCK_BYTES_MAX, &moment);
         self.flush()?;
-        // The first checkpoint may compress others. Eviction takes two rounds.
+        // Eviction takes two rounds.
         for _ in 0..2 {
             self.replicas[self.leader].checkpoint(&mut self.clients.outcome);
             self.replicas[self.leader].stream.store().evict_indexes();

@@ -589,7 +589,11 @@ proptest! {
                 }
             }
         };
-        group.nodes.iter_mut().for_each(|node| (0..2).for_each(|_| _ = node.stream.checkpoint().unwrap()));
+        for node in &mut group.nodes {
+            node.stream.checkpoint().unwrap();
+            node.stream.rewrite_all();
+            (0..2).for_each(|_| _ = node.stream.checkpoint().unwrap());
+        }
         for node in group.nodes.iter().filter(|_| is_evicting) {
             node.disk.index_cache.set_limit(0);
             (0..2).for_each(|_| node.stream.store().evict_indexes());

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 
-use super::compact;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::index_file::{push_u32s, to_u32s};
 use super::live_slots::LiveSlots;
@@ -213,15 +212,6 @@ impl<B: BlockStorage> Store<B> {
             self.next_block = self.next_block.max(block + 1);
             if !needed {
                 self.obsolete.push((name, self.checkpoints));
-            }
-        }
-    }
-
-    /// Merges mostly empty blocks.
-    pub(super) fn compact(&mut self) {
-        for _ in 0..compact::RUNS_MAX {
-            if self.write_error.is_some() || !self.compact_once() {
-                return;
             }
         }
     }

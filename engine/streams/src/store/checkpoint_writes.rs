@@ -77,6 +77,8 @@ impl<B: BlockStorage> Store<B> {
     }
 
     pub(super) fn write_checkpoint(&mut self, extra: Pieces) -> Result<(), StorageError> {
+        // A rewrite holds up secure deletes. If it has failed, the next one repeats it.
+        self.finish_rewrite(true);
         let mut writes = self.prepare_checkpoint(extra)?;
         writes.perform(&mut self.blocks);
         self.complete_checkpoint(writes)
@@ -118,7 +120,6 @@ impl<B: BlockStorage> Store<B> {
     fn prepare_checkpoint(&mut self, extra: Pieces) -> Result<CheckpointWrites, StorageError> {
         self.finish_checkpoint(true).transpose()?;
         self.flush();
-        self.compact();
         if let Some(error) = &self.write_error {
             return Err(error.clone());
         }
@@ -145,11 +146,13 @@ impl<B: BlockStorage> Store<B> {
         }
         let (state, image) = (FileName::State((self.checkpoints % 2) as u8), self.encode_state(extra));
         self.checkpoints += 1;
+        self.obsolete.extend(self.rewrites.superseded.drain(..).map(|name| (name, 0)));
         let files = std::mem::take(&mut self.obsolete).into_iter();
         let (obsolete, kept) =
             files.partition(|&(name, since)| self.is_unreferenced(since) && !self.erasures.holds(name));
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
+        self.rewrites.syncing.clone_from(&blocks);
         let last_seq = self.totals.last_seq;
         let (removed, removal_error) = Default::default();
         Ok(CheckpointWrites {
@@ -174,6 +177,7 @@ impl<B: BlockStorage> Store<B> {
             self.mark_broken(block, "missing");
         }
         self.dirty.extend(writes.blocks);
+        self.rewrites.syncing.clear();
         self.obsolete.extend(writes.obsolete);
         for (block, _) in writes.indexes {
             self.position_of(block).into_iter().for_each(|at| self.segments[at].set_has_file(false));
@@ -193,9 +197,7 @@ impl<B: BlockStorage> Store<B> {
         if !std::mem::replace(&mut self.has_removal_error, writes.removal_error.is_some()) {
             writes.removal_error.into_iter().for_each(|error| self.report(format!("{error}; this is retried")));
         }
-        match self.compress {
-            true => self.compress_full_blocks(),
-            false => Ok(()),
-        }
+        self.rewrites.skipped.clear();
+        Ok(())
     }
 }

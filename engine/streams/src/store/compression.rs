@@ -8,15 +8,15 @@ use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Leve
 
 use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
-use super::record::BLOCK_HEADER_BYTES;
+use super::record::{self, BLOCK_HEADER_BYTES};
+use super::rewrite::{Source, Task};
+use super::segment::Segment;
 use super::Store;
 use crate::encoding::binary::Reader;
 
 const MAGIC: &[u8; 8] = b"nfpacked";
 pub(super) const PART_BYTES: usize = 64 << 10;
 const PARTS_MAX: usize = 1 << 16;
-/// Maximum blocks compressed per checkpoint.
-const BLOCKS_PER_CHECKPOINT: usize = 4;
 
 /// Returns the contents of a block's compressed file.
 pub(super) fn compress_block(block: &[u8]) -> Vec<u8> {
@@ -33,6 +33,16 @@ pub(super) fn compress_block(block: &[u8]) -> Vec<u8> {
     file.extend_from_slice(&crc32c::crc32c(&file).to_le_bytes());
     file.extend_from_slice(&parts);
     file
+}
+
+/// Reads, verifies and compresses a plain block. The error is the number of the block, which needs repair.
+pub(super) fn compress_source(files: &impl BlockStorage, source: &Source) -> Result<Vec<u8>, u64> {
+    let block = source.block;
+    let image = BlockImage::read(files, (block, false), 0..source.end as usize).map_err(|_| block)?;
+    let is_intact = image.faults.is_empty()
+        && image.bytes.starts_with(&record::block_header(block).0)
+        && source.records.iter().all(|&(seq, extent)| image.check(block, seq, extent).is_ok());
+    is_intact.then(|| compress_block(&image.bytes)).ok_or(block)
 }
 
 /// Reads from a block at an uncompressed `offset`, decompressing if necessary.
@@ -104,33 +114,41 @@ impl<B: BlockStorage> Store<B> {
         self.compress = enabled && !self.options.in_memory;
     }
 
-    /// Compresses up to `BLOCKS_PER_CHECKPOINT` full blocks. One with unreadable messages waits for its repair.
-    pub(super) fn compress_full_blocks(&mut self) -> Result<(), StorageError> {
-        let full = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
-        let unreadable = self.unreadable();
-        let is_due = |at: &usize| {
-            let segment = &self.segments[*at];
-            // The next checkpoint fsyncs a dirty block, and so needs its file.
-            segment.end as usize > BLOCK_HEADER_BYTES
-                && !self.compressed.contains(&segment.block)
-                && !self.dirty.contains(&segment.block)
-                && self.unwritten_tails.iter().all(|tail| tail.block != segment.block)
-                && unreadable.next_from(segment.first).is_none_or(|seq| seq >= segment.end_seq())
-        };
-        for at in (0..full).filter(is_due).take(BLOCKS_PER_CHECKPOINT).collect::<Vec<_>>() {
-            let (block, Ok(examined)) = (self.segments[at].block, self.examine(at)) else { continue };
-            if examined.unreadable.is_empty() && examined.image.faults.is_empty() {
-                self.blocks.replace(FileName::Compressed(block), &compress_block(&examined.image.bytes))?;
-                self.compressed.insert(block);
-                self.stale_records.remove(&block);
-                if self.blocks.remove(FileName::Block(block)).is_err() {
-                    self.obsolete.push((FileName::Block(block), self.checkpoints));
-                }
-            } else {
-                self.damage.suspects.insert(block);
-            }
+    /// Returns the sealed blocks that are yet to be compressed.
+    fn uncompressed(&self) -> impl Iterator<Item = &Segment> {
+        let sealed = self.segments.range(..if self.compress { self.sealed_count() } else { 0 });
+        sealed.filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES && !self.compressed.contains(&segment.block))
+    }
+
+    /// A checkpoint fsyncs the plain file, and must record the block's final length: only a plain file shows the
+    /// [stale records](super::erasure) after it.
+    fn awaits_checkpoint(&self, segment: &Segment) -> bool {
+        segment.end_seq() > self.checkpointed_seq + 1
+            || self.dirty.contains(&segment.block)
+            || self.rewrites.syncing.contains(&segment.block)
+    }
+
+    /// Estimates the bytes that two checkpoints would free, or allow to be compressed.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        let waiting = self.uncompressed().filter(|segment| self.awaits_checkpoint(segment));
+        self.garbage_bytes() + waiting.map(|segment| u64::from(segment.end)).sum::<u64>()
+    }
+
+    pub(super) fn plan_compression(&self) -> Option<Task> {
+        let segment =
+            self.uncompressed().find(|segment| !self.awaits_checkpoint(segment) && self.can_rewrite(segment))?;
+        self.source(segment).map(Task::Compress)
+    }
+
+    /// Reads a block from its compressed file from now on, as a restart would. Returns false if the block is gone.
+    pub(super) fn adopt_compressed(&mut self, block: u64) -> bool {
+        let exists = self.position_of(block).is_some();
+        if exists {
+            self.compressed.insert(block);
+            self.stale_records.remove(&block);
+            self.rewrites.superseded.push(FileName::Block(block));
         }
-        Ok(())
+        exists
     }
 
     /// Zeroes ranges of a compressed block whose uncompressed size is `block_end`.

@@ -136,7 +136,7 @@ impl BlockImage {
         image.faults.pop().map_or(Ok(image.bytes), |(_, error)| Err(StorageError::Unavailable(error)))
     }
 
-    fn check(&self, block: u64, seq: u64, (offset, length): (u32, u32)) -> Result<(), Unreadable> {
+    pub(super) fn check(&self, block: u64, seq: u64, (offset, length): (u32, u32)) -> Result<(), Unreadable> {
         let range = offset.saturating_sub(4) as usize..offset as usize + length as usize;
         let message = self.bytes.get(range.clone()).and_then(|bytes| record::verify(bytes, block));
         if message.is_some_and(|message| message.seq == seq) {

@@ -117,7 +117,7 @@ impl<B: BlockStorage> Store<B> {
                 erasures.into_iter().partition(|erasure| self.is_unreferenced(erasure.since));
             let is_compressed = self.compressed.contains(&block);
             compressed_blocks += usize::from(is_compressed && !due.is_empty());
-            if is_compressed && compressed_blocks > COMPRESSED_BLOCKS_MAX {
+            if is_compressed && compressed_blocks > COMPRESSED_BLOCKS_MAX || self.rewrites.reads(block) {
                 waiting.append(&mut due);
             } else if let Err(error) = self.overwrite(block, &due) {
                 // The checkpoint goes on, because it may be what frees the space for this.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use super::{CheckpointWrites, IndexCache};
+use super::{CheckpointWrites, IndexCache, Rewrite};
 use crate::formats::PayloadFileName;
 
 /// Identifies one of a stream's files.
@@ -118,6 +118,14 @@ pub trait BlockStorage {
     }
     /// Returns the writes that `perform_later` accepted once they are performed, and waits for that if `wait` is set.
     fn take_performed(&mut self, _wait: bool) -> Option<CheckpointWrites> {
+        None
+    }
+    /// Like `perform_later`, for a rewrite. It may run at the same time as a checkpoint.
+    fn rewrite_later(&mut self, rewrite: Rewrite) -> Option<Rewrite> {
+        Some(rewrite)
+    }
+    /// Like `take_performed`, for `rewrite_later`.
+    fn take_rewritten(&mut self, _wait: bool) -> Option<Rewrite> {
         None
     }
     /// Removes the file. A missing file is not an error.

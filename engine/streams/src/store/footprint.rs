@@ -31,7 +31,7 @@ impl<B: BlockStorage> Store<B> {
         self.dead_bytes_kept = self.dead_bytes_kept.min(self.dead_bytes());
         // A stream that removes its oldest messages stays below this, and frees whole blocks without copying.
         if self.dead_bytes() > self.dead_bytes_kept + 2 * u64::from(self.options.block_bytes) {
-            while self.compact_once() {}
+            self.rewrite_all();
             self.dead_bytes_kept = self.dead_bytes();
         }
         if self.totals.messages == 0 && self.subjects.footprint_bytes() > self.options.block_bytes as usize {

@@ -34,6 +34,7 @@ mod read;
 mod record;
 mod removal;
 mod repair;
+mod rewrite;
 mod search;
 mod segment;
 mod selection;
@@ -63,6 +64,7 @@ pub use prefetch::ReadWindow;
 pub use read::Unreadable;
 pub use record::Message;
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
+pub use rewrite::Rewrite;
 pub use seq_set::SeqSet;
 pub use subjects::{Subject, SubjectId};
 pub(crate) use work::MESSAGE_WORK;
@@ -74,6 +76,7 @@ use erasure::Erasures;
 use loading::Loading;
 use planned::PlannedBlock;
 use read::SingleReads;
+use rewrite::Rewrites;
 use segment::{Segment, SLOTS_MAX};
 use subjects::Subjects;
 use tail::Tail;
@@ -160,6 +163,7 @@ pub struct Store<B: BlockStorage> {
     /// The [stale records](erasure) after the end of a block, by block.
     stale_records: BTreeMap<u64, Range<u64>>,
     erasures: Erasures,
+    rewrites: Rewrites,
     /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
     obsolete: Vec<(FileName, u64)>,
     /// The last checkpoint has failed to delete one of them, which is reported.
@@ -212,6 +216,7 @@ impl<B: BlockStorage> Store<B> {
             compressed: BTreeSet::new(),
             stale_records: BTreeMap::new(),
             erasures: Erasures::default(),
+            rewrites: Rewrites::default(),
             obsolete: Vec::new(),
             has_removal_error: false,
             dirty: Vec::new(),

@@ -38,11 +38,6 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Starts a new block.
-    pub(super) fn open(block: u64) -> Self {
-        Self::default().reopen(block)
-    }
-
     /// Starts a new block in this buffer. Growing a new one would cost page faults for every block.
     pub(super) fn reopen(mut self, block: u64) -> Self {
         let (header, chain) = record::block_header(block);

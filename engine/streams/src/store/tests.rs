@@ -3,6 +3,7 @@
 mod background;
 mod eviction;
 mod many_subjects;
+mod rewrites;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -194,6 +195,10 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
             Step::Checkpoint => {
                 store.checkpoint(&model.last_seq.to_le_bytes()).unwrap();
                 saved = model.clone();
+                // Further steps come before its result is taken.
+                if !in_memory {
+                    store.start_rewrite(false);
+                }
             }
             Step::Crash if in_memory => {}
             Step::Crash => {
@@ -209,6 +214,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
     }
     check(&mut store, &model);
     assert!(in_memory || store.checkpoint(b"").is_ok());
+    store.rewrite_all();
     check(&mut store, &model);
 }
 
@@ -273,7 +279,7 @@ fn full_blocks_are_compressed_when_enabled() {
     store.checkpoint(b"1").unwrap();
     let before = size(&store);
     store.set_compression(true);
-    (0..10).for_each(|_| store.checkpoint(b"2").unwrap());
+    store.rewrite_all();
     assert!(size(&store) < before);
     assert!((1..=100).all(|seq| store.message(seq).unwrap().is_some()));
 }
@@ -288,7 +294,8 @@ fn erased_record_is_overwritten_once_no_checkpoint_has_it_even_after_a_restart()
     for (compress, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut store = store_with_messages(100);
         store.set_compression(compress);
-        (0..10).for_each(|_| store.checkpoint(b"1").unwrap());
+        store.checkpoint(b"1").unwrap();
+        store.rewrite_all();
         store.erase(7);
         if restarts {
             store.checkpoint(b"2").unwrap();

@@ -172,9 +172,25 @@ impl<B: BlockStorage> Stream<B> {
         self.finish_checkpoint(true).transpose()?;
         self.check_not_stalled()?;
         self.log.begin_checkpoint();
-        self.contents.store_mut().set_compression(self.env.config().compression == "s2");
         self.contents.store_mut().drop_caches();
         Ok(self.save())
+    }
+
+    /// See [`Store::start_rewrite`].
+    pub fn start_rewrite(&mut self, spares_oldest: bool) -> bool {
+        self.contents.store_mut().set_compression(self.env.config().compression == "s2");
+        self.stall().is_none() && self.contents.store_mut().start_rewrite(spares_oldest)
+    }
+
+    /// See [`Store::finish_rewrite`].
+    pub fn finish_rewrite(&mut self, wait: bool) -> Option<Result<(), StorageError>> {
+        self.contents.store_mut().finish_rewrite(wait)
+    }
+
+    /// Compacts and compresses blocks and waits for that, until nothing is left or a write fails.
+    pub fn rewrite_all(&mut self) {
+        self.finish_rewrite(true);
+        while self.start_rewrite(false) && self.finish_rewrite(true) == Some(Ok(())) {}
     }
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.

@@ -1,8 +1,11 @@
-//! Checkpoints that are written in the background.
+//! Checkpoints and rewrites that are written in the background.
 
 use std::fs;
+use std::sync::atomic::Ordering;
 
-use super::{Cluster, CONFIG, GROUP};
+use natsfleet_streams::stream::InboundKind;
+
+use super::{Cluster, CONFIG, GROUP, STEP_NS};
 use crate::interface::{Operation, StreamEvent};
 
 /// Starts the two checkpoints that release a stream's log.
@@ -56,5 +59,40 @@ fn stream_removed_during_a_checkpoint_leaves_no_files() {
         std::thread::yield_now();
     }
     assert_eq!(fs::read_dir(cluster.store_dir(1).join("streams")).unwrap().count(), 0);
+    assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+}
+
+/// Lets time pass without input, until the stream has `expected` files with an extension.
+fn idle_until_files(cluster: &mut Cluster, extension: &str, expected: usize) {
+    let directory = cluster.store_dir(1).join(format!("streams/{GROUP}"));
+    cluster.wait_for("the rewrites", |cluster| {
+        cluster.wall_ns.fetch_add(100 * STEP_NS, Ordering::Relaxed);
+        let paths = fs::read_dir(&directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|found| found == extension)).count() == expected
+    });
+}
+
+#[test]
+fn idle_stream_compresses_all_full_blocks() {
+    let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","subjects":["a"],"max_bytes":400000,"compression":"s2"}"#);
+    // Each message takes a block of its own.
+    cluster.publish(7, &[b'x'; 51_000]);
+    idle_until_files(&mut cluster, "s2", 6);
+    idle_until_files(&mut cluster, "blk", 1);
+    assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+}
+
+#[test]
+fn idle_stream_merges_its_mostly_empty_blocks() {
+    let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","subjects":["a","b"],"max_bytes":400000}"#);
+    cluster.leader(GROUP);
+    for _ in 0..7 {
+        cluster.client_send(1, InboundKind::Publish, "b", b"kept");
+        cluster.publish(1, &[b'x'; 51_000]);
+    }
+    cluster.checkpoint(1);
+    idle_until_files(&mut cluster, "blk", 7);
+    cluster.worker(1).submit_command(r#"{"purge":{"filter":"a"}}"#, 2);
+    idle_until_files(&mut cluster, "blk", 2);
     assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
 }

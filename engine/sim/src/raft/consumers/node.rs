@@ -386,6 +386,7 @@ impl Node {
     pub fn checkpoint(&mut self, now_ns: u64) {
         if let Ok(index) = self.stream.checkpoint() {
             self.raft.set_checkpoint(GROUP, index, now_ns);
+            self.stream.rewrite_all();
         }
     }
 

@@ -3,15 +3,24 @@
 use std::ops::Range;
 
 use super::{options, FaultyDisk};
-use crate::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, ReadWindow, StorageError, Store};
+use crate::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, ReadWindow, Rewrite, StorageError, Store};
 
-/// Performs a checkpoint only when the store waits for it, and loads a block only when the test does.
+/// Performs a checkpoint or a rewrite only when the store waits for it, and loads a block only when the test does.
 #[derive(Debug, Default)]
-struct SlowDisk {
-    disk: FaultyDisk,
+pub(super) struct SlowDisk {
+    pub(super) disk: FaultyDisk,
     pending: Option<CheckpointWrites>,
+    rewrite: Option<Rewrite>,
+    rewritten: Option<Rewrite>,
     cold: Vec<FileName>,
     requested: Vec<FileName>,
+}
+
+impl SlowDisk {
+    pub(super) fn perform_rewrite(&mut self) {
+        self.rewrite.iter_mut().for_each(|rewrite| rewrite.perform(&mut self.disk));
+        self.rewritten = self.rewritten.take().or(self.rewrite.take());
+    }
 }
 
 impl BlockStorage for SlowDisk {
@@ -42,6 +51,13 @@ impl BlockStorage for SlowDisk {
         assert!(self.pending.replace(writes).is_none(), "two checkpoints are in progress");
         None
     }
+    fn rewrite_later(&mut self, rewrite: Rewrite) -> Option<Rewrite> {
+        self.rewrite.replace(rewrite)
+    }
+    fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
+        wait.then(|| self.perform_rewrite());
+        self.rewritten.take()
+    }
     fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
         let mut writes = self.pending.take_if(|_| wait)?;
         writes.perform(&mut self.disk);
@@ -54,7 +70,7 @@ fn append(store: &mut Store<SlowDisk>, count: usize) {
 }
 
 /// Returns a store with an empty checkpoint and `count` later messages.
-fn store_with(count: usize) -> Store<SlowDisk> {
+pub(super) fn store_with(count: usize) -> Store<SlowDisk> {
     let (mut store, _) = Store::open(SlowDisk::default(), options(false)).unwrap();
     store.checkpoint(b"empty").unwrap();
     append(&mut store, count);
@@ -62,7 +78,7 @@ fn store_with(count: usize) -> Store<SlowDisk> {
 }
 
 /// Opens what is on the disk, and returns the checkpoint's name and how many messages can be read.
-fn recover(on_disk: &MemoryBlocks) -> (String, usize) {
+pub(super) fn recover(on_disk: &MemoryBlocks) -> (String, usize) {
     let (mut store, opened) = Store::open(on_disk.clone(), options(false)).unwrap();
     assert!(opened.warnings.iter().all(|warning| warning.starts_with("state.")), "{:?}", opened.warnings);
     let readable = (1..=store.totals().last_seq).filter(|&seq| store.message(seq).unwrap().is_some()).count();
@@ -122,7 +138,11 @@ fn blocks_filled_during_a_checkpoint_are_compressed_after_the_next() {
     store.start_checkpoint(b"first");
     append(&mut store, 39);
     assert_eq!(store.finish_checkpoint(true), Some(Ok(())));
-    store.checkpoint(b"second").unwrap();
+    assert!(!store.start_rewrite(false));
+    store.start_checkpoint(b"second");
+    assert!(!store.start_rewrite(false));
+    store.finish_checkpoint(true);
+    store.rewrite_all();
     assert_eq!(store.compressed.len(), 2);
     assert_eq!(recover(&store.blocks.disk.on_disk), ("second".into(), 40));
 }

@@ -256,8 +256,9 @@ fn blocks_that_lose_most_messages_can_still_be_evicted() {
     let is_kept = |seq: &u64| seq.is_multiple_of(7);
     (1..=WIDE_MESSAGES).filter(|seq| !is_kept(seq)).for_each(|seq| assert!(store.remove(seq).is_some()));
     for is_compacted in [false, true] {
-        for _ in 0..if is_compacted { 20 } else { 0 } {
-            store.checkpoint(b"").unwrap();
+        if is_compacted {
+            store.rewrite_all();
+            (0..2).for_each(|_| store.checkpoint(b"").unwrap());
         }
         (0..2).for_each(|_| store.evict_indexes());
         let loaded: usize = store.segments.iter().filter(|one| !one.is_evicted()).map(|one| one.live as usize).sum();
