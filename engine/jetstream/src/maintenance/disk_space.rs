@@ -14,6 +14,8 @@ use crate::storage::wal::{Raft, WalSize};
 const MIB: u64 = 1 << 20;
 /// Per-stream overhead used in WAL sizing, because each eviction costs the stream a checkpoint.
 const STREAM_BYTES: u64 = 64 << 10;
+/// The same for each byte of message IDs. An eviction writes all of them twice, so it must be rare if there are many.
+const MESSAGE_ID_MULTIPLE: u64 = 16;
 /// Measurement interval while the thread is awake or a failure lasts.
 const MEASURE_NS: u64 = 100_000_000;
 /// Payload files are written only with this much space left, because a segment does not reserve theirs.
@@ -98,7 +100,10 @@ impl DiskSpace {
         let stored = replicas.quotas().stored_bytes();
         let available = disk.free.saturating_add(stored + raft.files().bytes());
         let budget = available.min(replicas.quotas().file_bytes_max());
-        let wal_size = WalSize::for_usage(stored + replicas.iter().len() as u64 * STREAM_BYTES, budget);
+        let id_bytes = replicas.iter().filter(|(_, replica)| !replica.is_in_memory());
+        let id_bytes: u64 = id_bytes.map(|(_, replica)| replica.stream().message_id_bytes()).sum();
+        let overhead = replicas.iter().len() as u64 * STREAM_BYTES + id_bytes * MESSAGE_ID_MULTIPLE;
+        let wal_size = WalSize::for_usage(stored + overhead, budget);
         checkpoints.on_wal_resized(wal_size);
         raft.resize_wal(wal_size.segment_bytes, wal_size.segments_kept);
 

@@ -11,6 +11,7 @@ use super::validation::{parse_rollup, Rollup};
 use crate::api::{ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
+use crate::encoding::pieces::Pieces;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
 use crate::retention::Contents;
@@ -190,6 +191,11 @@ impl Ingest {
         self.dedupe.footprint_bytes() as u64
     }
 
+    /// Returns the size of the duplicate window in a checkpoint.
+    pub(crate) fn window_bytes(&self) -> u64 {
+        self.dedupe.checkpoint_bytes() as u64
+    }
+
     pub(crate) fn on_clock_step(&mut self, step: ClockStep) {
         self.dedupe.shift_back(step.by_ns);
     }
@@ -203,7 +209,7 @@ impl Ingest {
         Some(())
     }
 
-    pub(crate) fn save_window(&self, out: &mut Vec<u8>) {
+    pub(crate) fn save_window(&self, out: &mut Pieces) {
         self.dedupe.save(out);
     }
 

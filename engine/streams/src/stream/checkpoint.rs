@@ -198,6 +198,12 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().checkpoint_bytes()
             + self.contents.consumers().checkpoint_bytes()
             + self.dead_letters.outbox().copied_bytes()
+            + self.message_id_bytes()
+    }
+
+    /// Returns the bytes that the message IDs take in each checkpoint.
+    pub fn message_id_bytes(&self) -> u64 {
+        self.ingest.window_bytes()
     }
 
     /// The order of the sections is part of the checkpoint format.
@@ -219,7 +225,7 @@ impl<B: BlockStorage> Stream<B> {
         if format >= Format::V2 {
             self.contents.save_format2(out);
         }
-        self.ingest.save_window(out);
+        self.ingest.save_window(&mut pieces);
         self.contents.consumers_mut().save(format, &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
         self.dead_letters.save(format, pieces.open());
@@ -232,6 +238,8 @@ impl<B: BlockStorage> Stream<B> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
         self.contents.consumers_mut().save(Format::V1, &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
+        let mut window = Pieces::default();
+        self.ingest.save_window(&mut window);
         let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
             let mut bytes = Vec::new();
             save(&mut bytes);
@@ -246,7 +254,7 @@ impl<B: BlockStorage> Stream<B> {
             part("positions of expiry", &|out| expiry.save_age_scan(out)),
             part("TTL deadlines", &|out| expiry.save_deadlines(out)),
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
-            part("duplicate windows", &|out| self.ingest.save_window(out)),
+            StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),
             part("batches", &|out| self.publisher.save(&self.ingest, format, out)),
             part("schedules", &|out| {
