@@ -79,6 +79,8 @@ pub struct Filter {
     literal: bool,
     /// The length of the text before the first wildcard, if there is only one subject.
     prefix_len: usize,
+    /// The same for the text after the last wildcard.
+    suffix_len: usize,
     /// No message from this sequence on matches. Known only to a filter that is told of every new match.
     unmatched_from: Option<u64>,
     /// Sequences without a match. The message at the end did match.
@@ -98,11 +100,13 @@ impl Filter {
         }
         let literal = subjects.iter().all(|filter| !subject::has_wildcard(filter));
         subjects.sort_unstable_by(|one, other| subject::tokens(one).cmp(subject::tokens(other)));
-        let prefix_len = match subjects.as_slice() {
-            [only] => only.iter().take_while(|byte| !matches!(byte, b'*' | b'>')).count(),
-            _ => 0,
+        let is_literal = |byte: &&u8| !matches!(byte, b'*' | b'>');
+        let (prefix_len, suffix_len) = match subjects.as_slice() {
+            [only] if only.contains(&b'>') => (only.iter().take_while(is_literal).count(), 0),
+            [only] => (only.iter().take_while(is_literal).count(), only.iter().rev().take_while(is_literal).count()),
+            _ => (0, 0),
         };
-        Self { subjects, literal, prefix_len, ..Self::default() }
+        Self { subjects, literal, prefix_len, suffix_len, ..Self::default() }
     }
 
     /// Promises a call of `on_match_stored` for every matching message from `seq` on.
@@ -150,7 +154,7 @@ impl Filter {
                 let (prefix, rest) = only.split_at(self.prefix_len);
                 match name.strip_prefix(prefix) {
                     Some(_) if rest == b">" && prefix.ends_with(b".") => true,
-                    Some(_) => subject::matches(only, name),
+                    Some(_) => name.ends_with(&only[only.len() - self.suffix_len..]) && subject::matches(only, name),
                     None => false,
                 }
             }

@@ -148,6 +148,8 @@ pub struct Store<B: BlockStorage> {
     loading: Loading,
     single_reads: SingleReads,
     work: Work,
+    /// The end of the last block that `remove_before` has tried to remove as a whole. A later step does not try again.
+    examined_until: u64,
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
     has_active_block: bool,
@@ -200,6 +202,7 @@ impl<B: BlockStorage> Store<B> {
             loading: Loading::default(),
             single_reads: SingleReads::default(),
             work: Work::default(),
+            examined_until: 0,
             block_list_bytes: 0,
             blocks,
             options,

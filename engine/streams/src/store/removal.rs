@@ -53,15 +53,14 @@ impl<B: BlockStorage> Store<B> {
             self.clear();
             self.skip_to(seq - 1);
         }
-        // The end of a block whose messages must be removed singly.
-        let mut singly_until = 0;
         while self.totals.messages > 0 && self.totals.first_seq < seq {
             self.check_step(step)?;
-            if self.totals.first_seq >= singly_until {
-                singly_until = self.segments.front().map_or(seq, |segment| segment.end_seq());
-                if singly_until <= seq && self.remove_first_block().is_some() {
-                    continue;
-                }
+            let end = self.segments.front().map_or(seq, |segment| segment.end_seq());
+            if end <= seq
+                && std::mem::replace(&mut self.examined_until, end) < end
+                && self.remove_first_block().is_some()
+            {
+                continue;
             }
             if self.remove(self.totals.first_seq).is_none() {
                 break;

@@ -109,3 +109,15 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn block_that_loses_too_many_subjects_for_one_step_is_examined_once() {
+    let options = StoreOptions { block_bytes: 400 << 10, ..options(false) };
+    let (mut store, _) = Store::open(Disk(MemoryBlocks::default()), options).unwrap();
+    (0..15_000).for_each(|number| _ = store.append(0, format!("s.{number}").as_bytes(), b"", b""));
+    assert!(store.segments.len() == 2 && store.segments[0].live > 10_000);
+    while store.remove_before(15_000, store.begin_step(1000)).is_err() {
+        assert!(store.work() < 15_000 * 3 * MESSAGE_WORK);
+    }
+    assert_eq!((store.totals().messages, store.subjects_len()), (1, 1));
+}
