@@ -67,7 +67,8 @@ def test_reference_matches_help(subcommand: str) -> None:
 
 def test_reference_lists_fleet_options() -> None:
     section = (ROOT / "docs/reference.md").read_text().partition("## The fleet block\n")[2].partition("\n#")[0]
-    assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == set(FleetOptions.__struct_fields__)
+    keys = {field.removesuffix("_ns") for field in FleetOptions.__struct_fields__}
+    assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == keys
 
 
 def test_compatibility_lists_unsupported_options() -> None:
