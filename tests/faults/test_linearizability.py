@@ -13,6 +13,7 @@ from tests.faults.lengths import cycles
 from tests.kit.direct_gets import STALE, try_direct_get, try_exchange
 from tests.kit.eventually import consistently, eventually
 from tests.kit.jetstream import header_block
+from tests.kit.paused_thread import are_stopped
 
 
 class Register:
@@ -111,6 +112,7 @@ async def test_j11_leader_answers_no_message_get_without_a_quorum(fleet, reader)
         for follower in followers:
             os.kill(follower, signal.SIGSTOP)
         try:
+            await eventually(lambda: are_stopped(followers), what="the followers to stop")
             answer = await reading.try_api("STREAM.MSG.GET.KV", within_s=0.5, last_by_subj="KV.new")
         finally:
             for follower in followers:

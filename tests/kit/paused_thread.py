@@ -44,3 +44,9 @@ def cpu_ticks(pid: int) -> int:
     """Return a process's CPU time in clock ticks."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return int(fields[11]) + int(fields[12])
+
+
+async def are_stopped(pids: list[int]) -> bool:
+    """Return whether SIGSTOP has reached every thread of these processes. On a busy machine they run on for a moment."""
+    threads = [thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()]
+    return all((thread / "stat").read_text().rpartition(") ")[2].startswith("T") for thread in threads)
