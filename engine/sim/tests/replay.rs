@@ -13,10 +13,7 @@ use serde_json::{json, Value};
 /// Fixed seeds keep these tests stable; `make faults` explores new ones.
 const SEEDS: u64 = 48;
 const STEPS: usize = 300;
-/// Regression seeds. They cover: a block that is replaced after a read error while a checkpoint has its removed messages
-/// (55); a read error behind the write buffer (148); a checkpoint between a filter change and the record of the deliveries
-/// before it (255); a redelivery after a clock step (1003); compression after a write error (1876); expiry after two clock
-/// steps (2219); a removal during a delivery outside the filter (2389), and before its redelivery (1001733).
+/// Seeds that have found faults. A change of the generator gives them other runs, so a fault also needs a test of its own.
 const PINNED: [u64; 8] = [55, 148, 255, 1003, 1876, 2219, 2389, 1_001_733];
 const STREAM_CONFIG: &str = "command.update.config";
 const CONSUMER_CONFIG: &str = "command.create_consumer.config";

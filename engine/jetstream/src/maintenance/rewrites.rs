@@ -17,7 +17,7 @@ const SEARCHES_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Rewrites {
     /// The streams that are not idle, with the time of their last change.
-    busy: BTreeMap<u32, u64>,
+    changing: BTreeMap<u32, u64>,
     review_due_ns: u64,
     /// Streams to search for work. They take turns, from `next_group` on.
     queued: BTreeSet<u32>,
@@ -29,7 +29,7 @@ pub(super) struct Rewrites {
 
 impl Rewrites {
     pub(super) fn on_changed(&mut self, group: u32, now_ns: u64) {
-        self.busy.insert(group, now_ns);
+        self.changing.insert(group, now_ns);
     }
 
     /// A block is compressed only once a checkpoint has it.
@@ -39,7 +39,7 @@ impl Rewrites {
 
     /// Returns when `run` next has work, apart from the rewrites that are running.
     pub(super) fn due_ns(&self) -> Option<u64> {
-        self.can_start().then_some(0).or((!self.busy.is_empty()).then_some(self.review_due_ns))
+        self.can_start().then_some(0).or((!self.changing.is_empty()).then_some(self.review_due_ns))
     }
 
     fn can_start(&self) -> bool {
@@ -72,9 +72,9 @@ impl Rewrites {
     pub(super) fn run(&mut self, replicas: &mut Replicas, now_ns: u64) -> Vec<u32> {
         if now_ns >= self.review_due_ns {
             self.review_due_ns = now_ns + REVIEW_NS;
-            self.queued.extend(self.busy.keys());
-            self.unsettled.extend(self.busy.keys());
-            self.busy.retain(|_, changed_ns| now_ns < *changed_ns + IDLE_NS);
+            self.queued.extend(self.changing.keys());
+            self.unsettled.extend(self.changing.keys());
+            self.changing.retain(|_, changed_ns| now_ns < *changed_ns + IDLE_NS);
         }
         let mut settled = Vec::new();
         for _ in 0..SEARCHES_MAX {
@@ -86,10 +86,10 @@ impl Rewrites {
                 self.unsettled.remove(&group);
                 continue;
             };
-            let (stream, is_busy) = (replica.stream_mut(), self.busy.contains_key(&group));
-            if stream.start_rewrite(is_busy) || stream.store().is_rewriting() {
+            let (stream, is_changing) = (replica.stream_mut(), self.changing.contains_key(&group));
+            if stream.start_rewrite(is_changing) || stream.store().is_rewriting() {
                 self.running.insert(group);
-            } else if !is_busy && !stream.is_checkpointing() && self.unsettled.remove(&group) {
+            } else if !is_changing && !stream.is_checkpointing() && self.unsettled.remove(&group) {
                 settled.push(group);
             }
             report_damage(replicas, group);
