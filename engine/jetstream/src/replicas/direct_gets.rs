@@ -40,8 +40,6 @@ const STREAM_TIME_NS: u64 = 500_000;
 
 const NO_LEADER: &[u8] = b"NATS/1.0 503 No Leader\r\n\r\n";
 const UNAVAILABLE: &[u8] = b"NATS/1.0 503 Replica Unavailable\r\n\r\n";
-const DAMAGED: &[u8] = b"NATS/1.0 503 Message Damaged\r\n\r\n";
-const READ_FAILED: &[u8] = b"NATS/1.0 500 Storage Unavailable\r\n\r\n";
 const OVERLOADED: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 
 #[derive(Clone, Copy)]
@@ -274,7 +272,13 @@ impl Responder {
         let rest = replicas.update(group, |stream, effects| {
             let address = Address { account: stream.setup().account, watch: 0 };
             let (start, mut rest) = (effects.outgoing.len(), records);
+            let is_refusal = matches!(outcome, Outcome::Refuse(_));
             while effects.outgoing.len() - start < room && self.clock.elapsed_ns() < end_ns {
+                if stream.is_reading() && !is_refusal {
+                    // The output of a long read is not counted, so the next request waits until the router has taken it.
+                    self.output.by_group.insert(group, STREAM_OUTPUT_BYTES);
+                    break;
+                }
                 let unanswered = rest;
                 let Some(record) = take_record(&mut rest) else { break };
                 let answered = match outcome {
@@ -285,7 +289,7 @@ impl Responder {
                                 rest = unanswered;
                                 break;
                             }
-                            answered => answered.map_err(|cause| cause.system_error.map_or(DAMAGED, |_| READ_FAILED)),
+                            answered => answered.map_err(|cause| cause.refusal()),
                         }
                     }
                     Outcome::Answer(_) => Err(UNAVAILABLE),

@@ -17,7 +17,8 @@ use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{
-    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Storage, Stream, CLOCK_STEP_NS,
+    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, QueryAnswer, Storage, Stream,
+    CLOCK_STEP_NS,
 };
 
 use crate::clock::Clock;
@@ -48,6 +49,15 @@ struct WaitingQuery {
     request_id: u64,
 }
 
+/// The queries of a stream that have no response yet.
+#[derive(Default)]
+struct OpenQueries {
+    /// They start when the stream is no longer busy.
+    waiting: Vec<WaitingQuery>,
+    /// The request IDs of those that the stream answers in steps.
+    started: BTreeSet<u64>,
+}
+
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {
     by_group: HashMap<u32, Box<Replica>>,
@@ -72,8 +82,8 @@ pub(crate) struct Replicas {
     isolated: BTreeSet<u32>,
     /// Streams with an entry to propose.
     to_propose: BTreeSet<u32>,
-    /// Streams that are in the middle of a long entry, each with the queries that wait for its end.
-    busy: BTreeMap<u32, Vec<WaitingQuery>>,
+    /// Streams that are in the middle of a long entry or read.
+    busy: BTreeMap<u32, OpenQueries>,
     /// Streams that must be rebuilt from other replicas.
     damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
@@ -270,8 +280,12 @@ impl Replicas {
             if replica.stream().needs_repair() {
                 self.repairing.insert(group);
             }
-            if replica.stream().is_busy() {
+            if replica.stream().is_busy() || replica.stream().is_reading() {
                 self.busy.entry(group).or_default();
+            }
+            for QueryAnswer { request_id, result } in replica.stream_mut().take_answers() {
+                self.busy.get_mut(&group).into_iter().for_each(|queries| _ = queries.started.remove(&request_id));
+                self.responses.send(group, request_id, result.map(Reply::Query));
             }
             if let Some(error) = replica.detect_write_error() {
                 self.events.warn(format!("stream {:?} cannot write messages: {error}", replica.stream().setup().name));
@@ -369,7 +383,13 @@ impl Replicas {
     pub(crate) fn take_caught_up(&mut self) -> Vec<u32> {
         let caught_up: Vec<u32> = self.busy.keys().copied().filter(|&group| !self.is_busy(group)).collect();
         for &group in &caught_up {
-            for WaitingQuery { query, request_id } in self.busy.remove(&group).unwrap_or_default() {
+            let OpenQueries { waiting, started } = self.busy.remove(&group).unwrap_or_default();
+            match self.get(group).is_some_and(|replica| replica.stream().is_reading()) {
+                true => _ = self.busy.insert(group, OpenQueries { waiting: Vec::new(), started }),
+                // The stream that started them has been removed or replaced.
+                false => self.events.fail_requests(started),
+            }
+            for WaitingQuery { query, request_id } in waiting {
                 self.query(group, query, request_id);
             }
         }
@@ -426,13 +446,16 @@ impl Replicas {
     pub(crate) fn query(&mut self, group: u32, query: Query, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
         if replica.stream().is_busy() {
-            return self.busy.entry(group).or_default().push(WaitingQuery { query, request_id });
+            return self.busy.entry(group).or_default().waiting.push(WaitingQuery { query, request_id });
         }
-        let result = replica.stream_mut().query(query, self.now_ns);
+        let result = replica.stream_mut().start_query(query, request_id, self.now_ns);
         if replica.stream().needs_repair() {
             self.process_effects(group);
         }
-        self.responses.send(group, request_id, result.map(Reply::Query));
+        match result {
+            Some(result) => self.responses.send(group, request_id, result.map(Reply::Query)),
+            None => _ = self.busy.entry(group).or_default().started.insert(request_id),
+        }
     }
 
     /// Does one step of the work that an incomplete response waits for.

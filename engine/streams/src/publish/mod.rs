@@ -20,6 +20,7 @@ mod validation;
 pub use batch_limits::{BatchLimits, OpenBatches};
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
+pub(crate) use reads::expected_filter;
 pub(crate) use records::{OUTCOME_RECORD, REPLAYED_RECORD};
 pub(crate) use schedules::due_records;
 

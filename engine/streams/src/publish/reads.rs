@@ -1,5 +1,7 @@
 //! The stored messages that the admission of a publish reads: a counter's total, and a schedule that is cancelled.
 
+use natsfleet_core::subjects::subject;
+
 use super::Publisher;
 use crate::api::StreamContext;
 use crate::encoding::headers::{without_status, PublishHeaders};
@@ -7,6 +9,9 @@ use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store, Unreadable};
+
+/// A search among fewer subjects is always short.
+const MANY_SUBJECTS: usize = 1000;
 
 impl Publisher {
     /// Pins what [`Publisher::publish`] may read for this message, and for the batch that it commits.
@@ -29,6 +34,19 @@ impl Publisher {
             staged.chain([*message]).try_for_each(|message| pin_for(&message, store, ctx))
         })
     }
+}
+
+/// Returns the wildcard filter whose last sequence a publish expects, if finding that may take more than a step.
+#[inline]
+pub(crate) fn expected_filter<'a>(
+    inbound: &InboundMessage<'a>,
+    store: &Store<impl BlockStorage>,
+    format: Format,
+) -> Option<&'a [u8]> {
+    if store.subjects_len() < MANY_SUBJECTS || memchr::memchr2(b'*', b'>', inbound.headers).is_none() {
+        return None;
+    }
+    PublishHeaders::parse_as(inbound.headers, format).expected_subject.filter(|filter| subject::has_wildcard(filter))
 }
 
 fn pin_for(

@@ -2,18 +2,21 @@
 
 use natsfleet_core::subjects::permissions::ReadScope;
 
-use super::message_get::find_message;
-use super::GetRequest;
+use super::{GetRequest, MessageSearch};
 use crate::api::{StreamContext, API_LEVEL};
 use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
-use crate::store::{BlockStorage, Filter, Message, Store, Unreadable};
+use crate::retention::Halt;
+use crate::store::MESSAGE_WORK;
+use crate::store::{BlockStorage, Filter, LastPerSubject, MatchCount, Message, Step, Store, Unfinished, Unreadable};
 
 /// Maximum subjects in a `multi_last` result.
 const SUBJECTS_MAX: usize = 1024;
 /// The default and the largest `max_bytes` of a batch response.
 const BYTES_MAX: i64 = 64 << 20;
+/// Sending this many bytes counts as one unit of work.
+const BYTES_PER_UNIT: u64 = 64;
 
 const BAD_REQUEST: &str = "408 Bad Request";
 const NOT_FOUND: &str = "404 Message Not Found";
@@ -30,6 +33,15 @@ pub enum Freshness {
 }
 
 impl Freshness {
+    /// Returns the freshness of the answer that a replica of `stream` with this freshness gives.
+    pub(crate) fn of_answer(self, request: &InboundMessage<'_>, stream: &str) -> Self {
+        if split_subject(request.subject).0 == stream.as_bytes() {
+            self
+        } else {
+            Self::Mirror
+        }
+    }
+
     fn push_header(self, out: &mut Vec<u8>) {
         let reason: &[u8] = match self {
             Self::Current => return,
@@ -40,10 +52,10 @@ impl Freshness {
     }
 }
 
-/// Why a request ends without its answer.
+/// Why a call ends without the whole answer.
 enum Failure {
     Status(&'static str),
-    Unreadable(Unreadable),
+    Halt(Halt),
 }
 
 impl From<&'static str> for Failure {
@@ -54,55 +66,90 @@ impl From<&'static str> for Failure {
 
 impl From<Unreadable> for Failure {
     fn from(unreadable: Unreadable) -> Self {
-        Self::Unreadable(unreadable)
+        Self::Halt(unreadable.into())
+    }
+}
+
+impl From<Unfinished> for Failure {
+    fn from(_: Unfinished) -> Self {
+        Self::Halt(Halt::Unfinished)
     }
 }
 
 /// Progress through a batch response.
+#[derive(Debug, Default)]
 struct BatchPosition {
-    pending: u64,
+    /// The number of messages that the request selects.
+    total: u64,
+    sent: u64,
+    bytes: i64,
     last_seq: u64,
 }
 
 impl BatchPosition {
     fn push_headers(&self, out: &mut Vec<u8>) {
-        push_number(out, "Nats-Num-Pending", self.pending);
+        push_number(out, "Nats-Num-Pending", self.total.saturating_sub(self.sent));
         push_number(out, "Nats-Last-Sequence", self.last_seq);
     }
 }
 
-/// Responds to a direct get request with messages or a status. Takes the replica's freshness and returns the answer's.
-/// Sends nothing if the answer needs a message that cannot be read.
-pub(crate) fn direct_get(
-    inbound: &InboundMessage<'_>,
-    freshness: Freshness,
-    store: &mut Store<impl BlockStorage>,
-    ctx: &mut StreamContext<'_>,
-) -> Result<Freshness, Unreadable> {
-    let (reply, (stream, subject)) = (inbound.reply, split_subject(inbound.subject));
-    let freshness = if stream == ctx.config.name.as_bytes() { freshness } else { Freshness::Mirror };
-    if reply.is_empty() {
-        return Ok(freshness);
+/// How far the answer to a direct get has come.
+#[derive(Debug, Default)]
+pub(crate) struct DirectGet {
+    search: MessageSearch,
+    filter: Option<Filter>,
+    count: MatchCount,
+    latest: LastPerSubject,
+    position: BatchPosition,
+}
+
+impl DirectGet {
+    /// Responds with messages or a status. Takes the replica's freshness and returns the answer's. This call sends nothing
+    /// if it needs a message that cannot be read.
+    pub(crate) fn advance(
+        &mut self,
+        (inbound, freshness): (&InboundMessage<'_>, Freshness),
+        step: Step,
+        store: &mut Store<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<Freshness, Halt> {
+        let (reply, (_, subject)) = (inbound.reply, split_subject(inbound.subject));
+        let freshness = freshness.of_answer(inbound, &ctx.config.name);
+        if reply.is_empty() {
+            return Ok(freshness);
+        }
+        let scope = ReadScope::find(inbound.headers).filter(|&scope| scope != ReadScope::ALL);
+        let start = ctx.out.outgoing.len();
+        let mut responder = Responder { store, ctx, step, reply, freshness, scope };
+        let request = parse_request(inbound, subject).map_err(Failure::from);
+        match request.and_then(|request| responder.serve(&request, subject, self)) {
+            Ok(()) => {}
+            Err(Failure::Status(status)) => responder.send_status(status, |_| {}),
+            Err(Failure::Halt(Halt::Unfinished)) => return Err(Halt::Unfinished),
+            Err(Failure::Halt(unreadable)) => {
+                ctx.out.outgoing.truncate(start);
+                return Err(unreadable);
+            }
+        }
+        Ok(freshness)
     }
-    let scope = ReadScope::find(inbound.headers).filter(|&scope| scope != ReadScope::ALL);
-    let start = ctx.out.outgoing.len();
-    let mut responder = Responder { store, ctx, reply, freshness, scope };
-    match parse_request(inbound, subject).map_err(Failure::from).and_then(|request| responder.serve(&request, subject))
-    {
-        Ok(()) => {}
-        Err(Failure::Status(status)) => responder.send_status(status, |_| {}),
-        Err(Failure::Unreadable(unreadable)) => {
-            ctx.out.outgoing.truncate(start);
-            return Err(unreadable);
+}
+
+impl Unreadable {
+    /// Returns the header block that refuses a direct get for this reason.
+    pub fn refusal(&self) -> &'static [u8] {
+        match self.system_error {
+            None => b"NATS/1.0 503 Message Damaged\r\n\r\n",
+            Some(_) => b"NATS/1.0 500 Storage Unavailable\r\n\r\n",
         }
     }
-    Ok(freshness)
 }
 
 /// Serves one request.
 struct Responder<'a, 'c, B: BlockStorage> {
     store: &'a mut Store<B>,
     ctx: &'a mut StreamContext<'c>,
+    step: Step,
     reply: &'a [u8],
     freshness: Freshness,
     /// Set unless the requester may read every subject.
@@ -110,17 +157,17 @@ struct Responder<'a, 'c, B: BlockStorage> {
 }
 
 impl<B: BlockStorage> Responder<'_, '_, B> {
-    fn serve(&mut self, request: &GetRequest, subject: &[u8]) -> Result<(), Failure> {
+    fn serve(&mut self, request: &GetRequest, subject: &[u8], progress: &mut DirectGet) -> Result<(), Failure> {
         self.check_filters(request, subject)?;
         if !request.multi_last.is_empty() {
-            return self.send_multi_last(request);
+            return self.send_multi_last(request, progress);
         }
         if request.batch != 0 {
-            return self.send_batch(request);
+            return self.send_batch(request, progress);
         }
         let seq = match subject {
-            [] => find_message(self.store, request)?,
-            subject => self.store.last_matching(subject),
+            [] => progress.search.advance(self.store, request, self.step).map_err(Failure::Halt)?,
+            subject => progress.search.last.advance(self.store, subject, self.step)?,
         };
         let seq = seq.ok_or(NOT_FOUND)?;
         self.check_readable(seq)?;
@@ -147,25 +194,24 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
     }
 
     /// Sends the last message of each matching subject, in sequence order.
-    fn send_multi_last(&mut self, request: &GetRequest) -> Result<(), Failure> {
+    fn send_multi_last(&mut self, request: &GetRequest, progress: &mut DirectGet) -> Result<(), Failure> {
         let up_to = match (request.up_to_time_ns, request.up_to_seq) {
             (Some(time_ns), _) => self.seq_from(time_ns)? - 1,
             (None, 0) => self.store.totals().last_seq,
             (None, seq) => seq,
         };
-        let filter = Filter::new(request.multi_last.iter().map(String::as_bytes));
-        let mut found = self.store.last_per_subject(&filter, up_to, SUBJECTS_MAX);
+        let DirectGet { filter, latest, position, .. } = progress;
+        let filter = filter.get_or_insert_with(|| Filter::new(request.multi_last.iter().map(String::as_bytes)));
+        let found = latest.advance(self.store, filter, (up_to, SUBJECTS_MAX), self.step)?;
         if found.len() > SUBJECTS_MAX {
             return Err("413 Too Many Results".into());
         }
         if found.is_empty() {
             return Err("404 No Results".into());
         }
-        found.retain(|&seq| seq >= request.seq);
-        let total = found.len() as u64;
-        let mut found = found.into_iter();
+        position.total = found.range(request.seq..).count() as u64;
         // Only the headers tell the subjects apart, so `no_hdr` does not apply.
-        let position = self.send_all(total, request, false, |_, _| found.next())?;
+        self.send_all(position, request, false, |_, from| Ok(found.range(from.max(request.seq)..).next().copied()))?;
         self.send_status("204 EOB", |out| {
             position.push_headers(out);
             push_number(out, "Nats-UpTo-Sequence", up_to);
@@ -174,45 +220,47 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
     }
 
     /// Sends a batch of matching messages, then an end-of-batch status. A negative `batch` only counts them.
-    fn send_batch(&mut self, request: &GetRequest) -> Result<(), Failure> {
+    fn send_batch(&mut self, request: &GetRequest, progress: &mut DirectGet) -> Result<(), Failure> {
+        let (DirectGet { filter, count, position, .. }, step) = (progress, self.step);
         let subjects = Some(request.next_by_subj.as_bytes()).filter(|subject| !subject.is_empty());
-        let mut filter = Filter::new(subjects);
+        let filter = filter.get_or_insert_with(|| Filter::new(subjects));
         let start = request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns))?;
-        let position = match self.store.count(&mut filter, start) {
-            pending if request.batch < 0 => BatchPosition { pending, last_seq: 0 },
+        position.total = count.advance(self.store, filter, start, step)?;
+        match position.total {
+            _ if request.batch < 0 => {}
             0 => return Err(NOT_FOUND.into()),
-            total => self.send_all(total, request, request.no_hdr, |store, last_seq| {
-                store.next(&mut filter, start.max(last_seq.checked_add(1)?))
+            _ => self.send_all(position, request, request.no_hdr, |store, from| {
+                store.next_in_steps(filter, start.max(from), step)
             })?,
-        };
+        }
         self.send_status("204 EOB", |out| position.push_headers(out));
         Ok(())
     }
 
-    /// Sends messages up to the request's `batch` and `max_bytes`, and returns where it stopped. A message that
-    /// the requester may not read ends the batch with an error.
+    /// Sends messages up to the request's `batch` and `max_bytes`. A message that the requester may not read ends the batch
+    /// with an error.
     fn send_all(
         &mut self,
-        total: u64,
+        position: &mut BatchPosition,
         request: &GetRequest,
         omit_headers: bool,
-        mut next_after: impl FnMut(&mut Store<B>, u64) -> Option<u64>,
-    ) -> Result<BatchPosition, Failure> {
-        let mut position = BatchPosition { pending: total, last_seq: 0 };
-        let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes.min(BYTES_MAX) };
-        let limit = if request.batch > 0 { request.batch } else { i64::MAX };
-        for _ in 0..limit {
-            let Some(seq) = next_after(self.store, position.last_seq) else { break };
+        mut next_from: impl FnMut(&mut Store<B>, u64) -> Result<Option<u64>, Unfinished>,
+    ) -> Result<(), Failure> {
+        let bytes_max = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes.min(BYTES_MAX) };
+        let count_max = u64::try_from(request.batch).ok().filter(|&batch| batch > 0).unwrap_or(u64::MAX);
+        while let Some(from) = position.last_seq.checked_add(1) {
+            let Some(seq) = next_from(self.store, from)? else { break };
             self.check_readable(seq)?;
-            position.pending = position.pending.saturating_sub(1);
-            let size = self.send_message(seq, omit_headers, Some(&position))?;
-            position.last_seq = seq;
-            if size >= bytes_left {
+            position.sent += 1;
+            let size = self.send_message(seq, omit_headers, Some(position))?;
+            (position.last_seq, position.bytes) = (seq, position.bytes + size);
+            if position.bytes >= bytes_max || position.sent == count_max {
                 break;
             }
-            bytes_left -= size;
+            self.store.add_work(MESSAGE_WORK + size as u64 / BYTES_PER_UNIT);
+            self.store.check_step(self.step)?;
         }
-        Ok(position)
+        Ok(())
     }
 
     /// Sends a message and returns the size that counts towards `max_bytes`.

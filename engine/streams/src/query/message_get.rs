@@ -3,35 +3,61 @@
 use super::GetRequest;
 use crate::api::{ApiError, StoredMessage};
 use crate::encoding::times::format_time;
-use crate::store::{BlockStorage, Filter, Store, Unreadable};
+use crate::retention::Halt;
+use crate::store::{BlockStorage, Filter, LastMatch, Step, Store, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
-/// Returns the sequence that a request selects.
-pub(super) fn find_message(
-    store: &mut Store<impl BlockStorage>,
-    request: &GetRequest,
-) -> Result<Option<u64>, Unreadable> {
-    if !request.last_by_subj.is_empty() {
-        return Ok(store.last_matching(request.last_by_subj.as_bytes()));
-    }
-    let from = match request.start_time_ns {
-        Some(time_ns) => store.seq_at(time_ns)?,
-        None => Some(request.seq),
-    };
-    Ok(from.and_then(|from| match request.next_by_subj.as_bytes() {
-        [] => store.contains(from).then_some(from),
-        filter => store.next(&mut Filter::new([filter]), from),
-    }))
+/// The search for the message that a request selects.
+#[derive(Debug, Default)]
+pub(crate) struct MessageSearch {
+    pub(super) last: LastMatch,
+    next: Option<Filter>,
 }
 
-pub(crate) fn get_message(
+impl MessageSearch {
+    /// Returns the message's sequence.
+    pub(super) fn advance(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        request: &GetRequest,
+        step: Step,
+    ) -> Result<Option<u64>, Halt> {
+        if !request.last_by_subj.is_empty() {
+            return Ok(self.last.advance(store, request.last_by_subj.as_bytes(), step)?);
+        }
+        let from = request.start_time_ns.map_or(Ok(Some(request.seq)), |time_ns| store.seq_at(time_ns))?;
+        let Some(from) = from else { return Ok(None) };
+        Ok(match request.next_by_subj.as_bytes() {
+            [] => store.contains(from).then_some(from),
+            filter => store.next_in_steps(self.next.get_or_insert_with(|| Filter::new([filter])), from, step)?,
+        })
+    }
+
+    /// Returns the answer to a message get.
+    pub(crate) fn answer(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        request: &GetRequest,
+        step: Step,
+    ) -> Result<Result<StoredMessage, ApiError>, Unfinished> {
+        if !request.has_selector() || request.has_conflicting_selectors() || request.batch > 0 || request.max_bytes > 0
+        {
+            return Ok(Err(ErrorCode::BadRequest.into()));
+        }
+        match self.advance(store, request, step) {
+            Ok(seq) => Ok(read_message(store, seq, request)),
+            Err(Halt::Unreadable(cause)) => Ok(Err(cause.into())),
+            Err(Halt::Unfinished) => Err(Unfinished),
+        }
+    }
+}
+
+fn read_message(
     store: &mut Store<impl BlockStorage>,
+    seq: Option<u64>,
     request: &GetRequest,
 ) -> Result<StoredMessage, ApiError> {
-    if !request.has_selector() || request.has_conflicting_selectors() || request.batch > 0 || request.max_bytes > 0 {
-        return Err(ErrorCode::BadRequest.into());
-    }
-    let seq = find_message(store, request)?.ok_or(ErrorCode::MessageNotFound)?;
+    let seq = seq.ok_or(ErrorCode::MessageNotFound)?;
     let message = store.message(seq)?.ok_or(ErrorCode::MessageNotFound)?;
     Ok(StoredMessage {
         subject: String::from_utf8_lossy(message.subject).into(),

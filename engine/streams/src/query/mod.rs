@@ -6,10 +6,10 @@ mod message_get;
 mod stream_info;
 
 pub use direct_get::Freshness;
-pub(crate) use direct_get::{direct_get, push_origin};
+pub(crate) use direct_get::{push_origin, DirectGet};
 pub(crate) use get_request::GetRequest;
-pub(crate) use message_get::get_message;
-pub(crate) use stream_info::stream_info;
+pub(crate) use message_get::MessageSearch;
+pub(crate) use stream_info::{stream_state, InfoDetails};
 
 use crate::api::ApiError;
 use crate::store::Unreadable;

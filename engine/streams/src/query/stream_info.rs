@@ -2,7 +2,7 @@
 
 use crate::api::{InfoRequest, LostMessages, StreamState, StreamView};
 use crate::encoding::times::format_time;
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, DeletedList, Step, Store, SubjectPage, Unfinished};
 
 /// Maximum subjects per page of stream info.
 const SUBJECTS_MAX: usize = 100_000;
@@ -13,7 +13,7 @@ const DELETED_MAX: usize = 1_000_000;
 const LOST_MAX: usize = 10_000;
 
 /// Returns what the store knows of a stream's state.
-pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRequest) -> StreamView {
+pub(crate) fn stream_state(store: &mut Store<impl BlockStorage>) -> StreamState {
     let totals = store.totals();
     let mut state = StreamState {
         messages: totals.messages,
@@ -27,22 +27,47 @@ pub(crate) fn stream_info(store: &mut Store<impl BlockStorage>, request: &InfoRe
     if totals.messages > 0 {
         state.num_subjects = store.subjects_len();
         state.num_deleted = totals.last_seq + 1 - totals.first_seq - totals.messages;
-        if state.num_deleted > 0 && request.deleted_details {
-            state.deleted = store.deleted().take(DELETED_MAX).collect();
-        }
     }
     let lost = store.lost();
     if !lost.seqs.is_empty() {
         state.lost = Some(LostMessages { msgs: lost.seqs.iter().take(LOST_MAX).collect(), bytes: lost.bytes });
     }
-    let mut view = StreamView { state, ..StreamView::default() };
-    if !request.subjects_filter.is_empty() {
-        let wanted = request.offset..request.offset.saturating_add(SUBJECTS_MAX);
-        let (page, total) = store.page_of_subjects(request.subjects_filter.as_bytes(), wanted);
-        view.total = total;
-        view.offset = request.offset.min(view.total);
-        view.limit = if view.total == 0 { 0 } else { SUBJECTS_MAX };
-        view.state.subjects = page.iter().map(|one| (String::from_utf8_lossy(one.name()).into(), one.count)).collect();
+    state
+}
+
+/// The lists that a request for stream info asks for, as far as they are collected.
+#[derive(Debug, Default)]
+pub(crate) struct InfoDetails {
+    deleted: DeletedList,
+    subjects: SubjectPage,
+}
+
+impl InfoDetails {
+    pub(crate) fn advance(
+        &mut self,
+        store: &Store<impl BlockStorage>,
+        request: &InfoRequest,
+        step: Step,
+    ) -> Result<(), Unfinished> {
+        if request.deleted_details {
+            self.deleted.advance(store, DELETED_MAX, step)?;
+        }
+        if !request.subjects_filter.is_empty() {
+            let wanted = request.offset..request.offset.saturating_add(SUBJECTS_MAX);
+            self.subjects.advance(store, request.subjects_filter.as_bytes(), wanted, step)?;
+        }
+        Ok(())
     }
-    view
+
+    /// Adds the complete lists to a stream's state.
+    pub(crate) fn into_view(self, request: &InfoRequest, state: StreamState) -> StreamView {
+        let total = self.subjects.total;
+        StreamView {
+            state: StreamState { deleted: self.deleted.seqs, subjects: self.subjects.counts, ..state },
+            total,
+            offset: request.offset.min(total),
+            limit: if total == 0 { 0 } else { SUBJECTS_MAX },
+            ..StreamView::default()
+        }
+    }
 }

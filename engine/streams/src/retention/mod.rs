@@ -172,6 +172,10 @@ impl<B: BlockStorage> Contents<B> {
         )
     }
 
+    pub(crate) fn step_work(&self) -> u64 {
+        self.step_work
+    }
+
     pub(crate) fn set_step_work(&mut self, work: u64) {
         self.step_work = work;
     }

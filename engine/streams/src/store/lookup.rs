@@ -3,14 +3,21 @@
 use std::convert::Infallible;
 use std::ops::Range;
 
-use natsfleet_core::subjects::subject;
-
 use super::files::BlockStorage;
 use super::filter::Filter;
+use super::long_lookups::LastMatch;
 use super::segment::Segment;
 use super::subjects::Subject;
-use super::work::Step;
+use super::work::{Step, Unfinished};
 use super::{Store, Totals, Unreadable};
+
+/// The newest message that matched a filter subject when the store had these totals.
+#[derive(Debug)]
+pub(super) struct PreparedMatch {
+    filter: Vec<u8>,
+    totals: Totals,
+    seq: Option<u64>,
+}
 
 impl<B: BlockStorage> Store<B> {
     /// The first message at or after `seq`.
@@ -93,10 +100,7 @@ impl<B: BlockStorage> Store<B> {
     /// Returns the last sequence up to `up_to` of each matching subject, sorted. If there are more than `count_max`, it
     /// returns any that exceed this number.
     pub fn last_per_subject(&self, filter: &Filter, up_to: u64, count_max: usize) -> Vec<u64> {
-        let last_of = |subject: Subject<'_>| match subject.last <= up_to {
-            true => Some(subject.last),
-            false => (subject.from <= up_to).then(|| self.previous_of(subject.id, up_to + 1)).flatten(),
-        };
+        let last_of = |subject| self.last_of(subject, up_to);
         let (mut found, taken) = (Vec::new(), count_max.saturating_add(1));
         if self.matches_all(filter) {
             // The order of the IDs is that of memory, and close to that of the sequences.
@@ -111,45 +115,32 @@ impl<B: BlockStorage> Store<B> {
         found
     }
 
-    /// The newest message whose subject matches, wildcards included.
-    pub fn last_matching(&self, filter: &[u8]) -> Option<u64> {
-        if !subject::has_wildcard(filter) {
-            return self.subject_by_name(filter).map(|subject| subject.last);
+    /// Returns the last message of a subject up to a sequence.
+    pub(super) fn last_of(&self, subject: Subject<'_>, up_to: u64) -> Option<u64> {
+        match subject.last <= up_to {
+            true => Some(subject.last),
+            false => (subject.from <= up_to).then(|| self.previous_of(subject.id, up_to + 1)).flatten(),
         }
-        let loaded = self.segments.iter().rev().map_while(|segment| segment.index().map(|index| (segment, index)));
-        let mut newest = loaded.flat_map(|(segment, index)| {
-            (0..segment.slots()).rev().map(move |slot| (segment.seq(slot), index.subject(slot)))
-        });
-        for effort in self.efforts(Step::UNLIMITED) {
-            let attempt = self.begin_step(effort);
-            let last = self.subjects.matching(filter, (&self.work, attempt)).map(|subject| subject.last).max();
-            if !self.has_done(attempt) {
-                return last;
-            }
-            for (seq, id) in newest.by_ref().take(effort as usize) {
-                self.add_work(1);
-                if self.subjects.get(id).is_some_and(|subject| subject::matches(filter, subject.name())) {
-                    return Some(seq);
-                }
-            }
-        }
-        None
     }
 
-    /// Iterates over the deleted sequences between the first and last sequence.
-    pub fn deleted(&self) -> impl Iterator<Item = u64> + '_ {
-        let Totals { first_seq, last_seq, .. } = self.totals;
-        let ends = self.segments.iter().map(Segment::end_seq);
-        let starts = self.segments.iter().map(|segment| segment.first).chain([last_seq + 1]);
-        let between = std::iter::once(first_seq).chain(ends).zip(starts).map(|(end, start)| end..start);
-        let inside = self.segments.iter().map(Some).chain([None]).map(|segment| {
-            let with_gaps = segment.filter(|segment| u64::from(segment.live) < segment.end_seq() - segment.first);
-            with_gaps.into_iter().flat_map(|segment| {
-                let is_deleted = |&seq: &u64| segment.slot(seq).is_none_or(|slot| !segment.is_live(slot));
-                (segment.first.max(self.totals.first_seq)..segment.end_seq()).filter(is_deleted)
-            })
-        });
-        between.zip(inside).flat_map(move |(gap, inside)| (gap.start.max(first_seq)..gap.end).chain(inside))
+    /// The newest message whose subject matches, wildcards included.
+    pub fn last_matching(&self, filter: &[u8]) -> Option<u64> {
+        match &self.prepared_match {
+            Some(prepared) if prepared.filter == filter && prepared.totals == self.totals => prepared.seq,
+            _ => LastMatch::default().advance(self, filter, Step::UNLIMITED).unwrap_or_default(),
+        }
+    }
+
+    /// Does one step of a search, whose result [`Store::last_matching`] then has until a message is stored or removed.
+    pub(crate) fn prepare_last_matching(
+        &mut self,
+        filter: &[u8],
+        search: &mut LastMatch,
+        step: Step,
+    ) -> Result<(), Unfinished> {
+        let seq = search.advance(self, filter, step)?;
+        self.prepared_match = Some(Box::new(PreparedMatch { filter: filter.to_vec(), totals: self.totals, seq }));
+        Ok(())
     }
 }
 

@@ -27,6 +27,7 @@ mod invariants;
 mod links;
 mod live_slots;
 mod loading;
+mod long_lookups;
 mod lookup;
 mod planned;
 mod prefetch;
@@ -59,6 +60,7 @@ pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
 pub use index_cache::IndexCache;
+pub(crate) use long_lookups::{DeletedList, LastMatch, LastPerSubject, MatchCount, SubjectPage};
 pub(crate) use planned::BlockDraft;
 pub use prefetch::ReadWindow;
 pub use read::Unreadable;
@@ -140,6 +142,7 @@ pub struct Totals {
 #[derive(Debug)]
 pub struct Store<B: BlockStorage> {
     blocks: B,
+    prepared_match: Option<Box<lookup::PreparedMatch>>,
     options: StoreOptions,
     totals: Totals,
     segments: VecDeque<Segment>,
@@ -205,6 +208,7 @@ impl<B: BlockStorage> Store<B> {
             examined_until: 0,
             block_list_bytes: 0,
             blocks,
+            prepared_match: None,
             options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
             segments: VecDeque::new(),
@@ -541,5 +545,10 @@ impl<B: BlockStorage> Store<B> {
     /// Consumes the store and returns its storage.
     pub fn into_blocks(self) -> B {
         self.blocks
+    }
+
+    /// Continues on `blocks`, which must hold the same files. Nothing may have been written since the store was opened.
+    pub(crate) fn replace_blocks(&mut self, blocks: B) {
+        self.blocks = blocks;
     }
 }

@@ -4,7 +4,6 @@
 //! It therefore tries both with a growing [effort](Store::efforts), which costs a small multiple of the better one.
 
 use std::cell::OnceCell;
-use std::ops::Range;
 
 use super::files::BlockStorage;
 use super::segment::Segment;
@@ -67,18 +66,6 @@ impl<B: BlockStorage> Store<B> {
     /// Iterates in the order of their names over the subjects that match one filter subject.
     pub(super) fn subjects_matching<'a>(&'a self, filter: &'a [u8]) -> impl Iterator<Item = Subject<'a>> + 'a {
         self.subjects.matching(filter, (&self.work, Step::UNLIMITED))
-    }
-
-    /// Returns the matching subjects at the `wanted` positions in the order of their names, and the number of all.
-    pub(crate) fn page_of_subjects<'a>(&'a self, filter: &'a [u8], wanted: Range<usize>) -> (Vec<Subject<'a>>, usize) {
-        if self.subjects.all_match(filter) {
-            let ids = self.subjects.in_order().skip(wanted.start).take(wanted.len());
-            return (ids.filter_map(|id| self.subjects.get(id)).collect(), self.subjects.len());
-        }
-        let mut total = 0;
-        let numbered = self.subjects_matching(filter).inspect(|_| total += 1).enumerate();
-        let page = numbered.filter(|(at, _)| wanted.contains(at)).map(|(_, subject)| subject).collect();
-        (page, total)
     }
 
     /// Returns true if it is quick to tell that every stored message matches, as with the filter of a whole bucket.

@@ -3,6 +3,8 @@
 //! This is a B-tree of two levels whose leaves hold only IDs. A map of the standard library or a radix tree would need
 //! its own copy of each name, or a pointer to it, which takes several times the four bytes of an ID.
 
+use std::borrow::BorrowMut;
+
 use natsfleet_core::subjects::subject;
 
 use super::subject_names::SubjectNames;
@@ -25,6 +27,13 @@ struct Leaf {
 struct Position {
     leaf: usize,
     at: usize,
+}
+
+/// How far an iteration over the matching subjects has come. It is valid until a subject is added or removed.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Walk {
+    next: Option<Position>,
+    pub(super) is_done: bool,
 }
 
 #[derive(Debug, Default)]
@@ -82,26 +91,44 @@ impl SubjectOrder {
         self.leaves.iter().flat_map(|leaf| leaf.ids.iter().copied())
     }
 
-    /// Iterates in order over the subjects that match one filter subject. It ends early if the step does.
+    /// Returns a walk that begins after the first `count` subjects.
+    pub(super) fn walk_after(&self, mut count: usize) -> Walk {
+        let mut leaf = 0;
+        while let Some(rest) = self.leaves.get(leaf).and_then(|leaf| count.checked_sub(leaf.ids.len())) {
+            (leaf, count) = (leaf + 1, rest);
+        }
+        Walk { next: Some(Position { leaf, at: count }), is_done: false }
+    }
+
+    /// Continues a walk over the subjects that match one filter subject. It ends early if the step does.
     pub(super) fn matching<'a>(
         &'a self,
         filter: &'a [u8],
         names: &'a SubjectNames,
+        mut walk: impl BorrowMut<Walk> + 'a,
         (work, step): (&'a Work, Step),
     ) -> impl Iterator<Item = SubjectId> + 'a {
         let prefix = literal_prefix(filter);
         let matches_rest = &filter[prefix.len()..] == b">";
-        let (mut position, mut mismatches, mut target) = (self.position_of(prefix, names), 0, Vec::new());
-        work.add(SEEK_WORK);
+        let (mut mismatches, mut target) = (0, Vec::new());
         std::iter::from_fn(move || {
-            while work.left_in(step) > 0 {
-                let Some(&id) = self.leaves.get(position.leaf)?.ids.get(position.at) else {
-                    position = Position { leaf: position.leaf + 1, at: 0 };
+            let Walk { next, is_done } = walk.borrow_mut();
+            let position = next.get_or_insert_with(|| {
+                work.add(SEEK_WORK);
+                self.position_of(prefix, names)
+            });
+            while work.left_in(step) > 0 && !*is_done {
+                let leaf = self.leaves.get(position.leaf);
+                let Some(&id) = leaf.and_then(|leaf| leaf.ids.get(position.at)) else {
+                    (*position, *is_done) = (Position { leaf: position.leaf + 1, at: 0 }, leaf.is_none());
                     continue;
                 };
                 work.add(1);
                 let name = names.name(id);
-                let rest = name.strip_prefix(prefix)?;
+                let Some(rest) = name.strip_prefix(prefix) else {
+                    *is_done = true;
+                    break;
+                };
                 position.at += 1;
                 if matches_rest || subject::matches(&filter[prefix.len()..], rest) {
                     mismatches = 0;
@@ -110,7 +137,7 @@ impl SubjectOrder {
                 mismatches += 1;
                 if mismatches >= MISMATCHES_BEFORE_SEEK && next_candidate(filter, name, &mut target) {
                     work.add(SEEK_WORK);
-                    (position, mismatches) = (self.position_of(&target, names), 0);
+                    (*position, mismatches) = (self.position_of(&target, names), 0);
                 }
             }
             None
@@ -216,7 +243,7 @@ mod tests {
                 prop_assert!(order.iter().eq(model.values().copied()));
                 for filter in filters.iter().map(String::as_bytes) {
                     let expected = model.iter().filter(|(name, _)| subject::matches(filter, name.as_bytes()));
-                    let found: Vec<_> = order.matching(filter, &names, (&Work::default(), Step::UNLIMITED)).collect();
+                    let found: Vec<_> = order.matching(filter, &names, Walk::default(), (&Work::default(), Step::UNLIMITED)).collect();
                     prop_assert_eq!(found, expected.map(|(_, id)| *id).collect::<Vec<_>>());
                 }
             }

@@ -7,10 +7,11 @@
 use hashbrown::HashTable;
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use natsfleet_core::subjects::subject;
+use std::borrow::BorrowMut;
 use std::hash::BuildHasher;
 
 use super::subject_names::{Entry, SubjectNames};
-use super::subject_order::{literal_prefix, SubjectOrder};
+use super::subject_order::{literal_prefix, SubjectOrder, Walk};
 use super::work::{Step, Work};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -184,15 +185,30 @@ impl Subjects {
         self.order.iter()
     }
 
+    /// Returns a walk that begins after the first `count` subjects.
+    pub(super) fn walk_after(&self, count: usize) -> Walk {
+        self.order.walk_after(count)
+    }
+
     /// Iterates in the order of their names over the subjects that match a filter subject. It ends early if the step does.
     pub(super) fn matching<'a>(
         &'a self,
         filter: &'a [u8],
+        limit: (&'a Work, Step),
+    ) -> impl Iterator<Item = Subject<'a>> + 'a {
+        self.continue_walk(filter, Walk::default(), limit)
+    }
+
+    /// Like `matching`, from where `walk` has stopped.
+    pub(super) fn continue_walk<'a>(
+        &'a self,
+        filter: &'a [u8],
+        mut walk: impl BorrowMut<Walk> + 'a,
         (work, step): (&'a Work, Step),
     ) -> impl Iterator<Item = Subject<'a>> + 'a {
-        let is_literal = !subject::has_wildcard(filter);
+        let is_literal = !subject::has_wildcard(filter) && !std::mem::replace(&mut walk.borrow_mut().is_done, true);
         work.add(is_literal.into());
-        let by_order = (!is_literal).then(|| self.order.matching(filter, &self.names, (work, step)));
+        let by_order = (!is_literal).then(|| self.order.matching(filter, &self.names, walk, (work, step)));
         let ids = is_literal.then(|| self.find(filter)).flatten().into_iter().chain(by_order.into_iter().flatten());
         ids.filter_map(|id| self.get(id)).filter(|subject| subject.count > 0)
     }

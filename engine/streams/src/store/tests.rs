@@ -126,7 +126,11 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     }
     let deleted: Vec<u64> =
         (totals.first_seq..=totals.last_seq).filter(|seq| !model.messages.contains_key(seq)).collect();
-    assert_eq!(store.deleted().collect::<Vec<_>>(), deleted);
+    for count_max in [2, usize::MAX] {
+        let mut list = DeletedList::default();
+        while list.advance(store, count_max, store.begin_step(1)).is_err() {}
+        assert_eq!(list.seqs, deleted[..deleted.len().min(count_max)]);
+    }
     assert_eq!(store.take_miss(), None);
 }
 

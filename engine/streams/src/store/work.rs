@@ -1,6 +1,6 @@
 //! Counts the work that a store does, so that a long job can stop after one step and let other streams run (ADR-0062).
 //!
-//! The unit is one look at a subject's name, which takes some tens of nanoseconds. The count depends on what is in
+//! The unit is one look at a subject's name, which takes up to about 100 ns. The count depends on what is in
 //! memory, so it differs between replicas. It decides only where a job pauses, and never its result.
 
 use std::cell::Cell;
@@ -8,7 +8,7 @@ use std::cell::Cell;
 use super::files::BlockStorage;
 use super::Store;
 
-/// The work of one step, which takes a few milliseconds.
+/// The work of one step, which takes up to about 10 ms.
 pub const STEP_WORK: u64 = 1 << 16;
 /// Reading an index from the page cache.
 pub(super) const LOAD_WORK: u64 = STEP_WORK / 4;

@@ -8,7 +8,7 @@ use super::{InfoTemplate, ReplicaList, Stream};
 use crate::api::Effects;
 use crate::encoding::json::Fields;
 use crate::encoding::times::parse_strict_time;
-use crate::query::get_message;
+use crate::query::MessageSearch;
 use crate::store::BlockStorage;
 
 /// The bodies of a message get that the control plane would accept unchanged.
@@ -84,8 +84,8 @@ impl<B: BlockStorage> Stream<B> {
         if let Some(start_time) = serde_json::from_slice::<CommonGet>(body).ok()?.start_time {
             parse_strict_time(&start_time).filter(|&time_ns| time_ns > 0)?;
         }
-        let request = serde_json::from_slice(body).ok()?;
-        let found = get_message(self.contents.store_mut(), &request).ok()?;
+        let (request, step) = (serde_json::from_slice(body).ok()?, self.begin_read());
+        let found = MessageSearch::default().answer(self.contents.store_mut(), &request, step).ok()?.ok()?;
         let mut fields = Fields(out);
         fields.raw(r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","message":"#);
         fields.string(r#"{"subject":"#, found.subject.as_bytes()).number(r#","seq":"#, found.seq);

@@ -13,10 +13,10 @@ use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
 use crate::formats::Format;
-use crate::publish::send_rejection;
+use crate::publish::{expected_filter, send_rejection};
 use crate::retention::Halt;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, Step, Unreadable};
+use crate::store::{BlockStorage, LastMatch, Step, Unreadable};
 
 /// How much of an entry is applied.
 #[derive(Debug, Default)]
@@ -25,6 +25,8 @@ pub(super) struct Cursor {
     records: usize,
     /// Within the current record.
     publishes: usize,
+    /// The search for the last sequence that the current publish expects.
+    expected: LastMatch,
 }
 
 /// With more consumer records than this waiting for the log, the leader neither delivers nor accepts acks.
@@ -111,6 +113,10 @@ impl<B: BlockStorage> Stream<B> {
         contents.store_mut().unpin();
         for message in InboundMessages::new(body).skip(cursor.publishes) {
             contents.continue_removals(step, ctx)?;
+            if let Some(filter) = expected_filter(&message, contents.store(), ctx.format) {
+                contents.store_mut().prepare_last_matching(filter, &mut cursor.expected, step)?;
+                cursor.expected = LastMatch::default();
+            }
             publisher.pin_reads(&message, contents.store_mut(), ctx)?;
             publisher.publish(&message, ingest, contents, ctx);
             *has_diverged |= !contents.store_mut().unpin();

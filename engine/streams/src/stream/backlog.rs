@@ -1,5 +1,5 @@
-//! Committed entries that wait, because the first one takes more than one step (the stream is *busy*) or needs a message
-//! that cannot be read (it is *stalled*).
+//! Committed entries that wait, because the first one or a [read](super::reads) takes more than one step (the stream is
+//! *busy*), or because it needs a message that cannot be read (the stream is *stalled*).
 //!
 //! An entry cannot know beforehand which indexes it needs. If it lacks one, its output is discarded and the stream's state
 //! is invalid, until the caller has opened the stream anew and replayed the log.
@@ -89,7 +89,7 @@ impl<B: BlockStorage> Stream<B> {
     pub fn apply_within(&mut self, step: &mut Step, index: u64, data: &[u8], out: &mut Effects) {
         self.leader.set_record_backlog(false);
         step.extend(data.len() as u64);
-        if self.backlog.entries.is_empty() {
+        if self.backlog.entries.is_empty() && !self.is_reading() {
             let mut cursor = Cursor::default();
             let Err(halt) = self.apply_or_discard(index, data, (&mut cursor, *step), out) else { return };
             self.backlog.halt(cursor, halt);
@@ -108,9 +108,12 @@ impl<B: BlockStorage> Stream<B> {
         !self.backlog.entries.is_empty() && !self.backlog.is_stalled()
     }
 
-    /// Applies the entries of a busy stream until the step ends.
+    /// Continues the long reads, and then applies the entries of a busy stream, until the step ends.
     #[inline]
     pub fn continue_applying(&mut self, step: Step, out: &mut Effects) {
+        if self.is_reading() && self.continue_reads(step, out).is_err() {
+            return;
+        }
         if self.is_busy() && !self.store().has_done(step) {
             self.resume_within(step, out);
         }
@@ -171,6 +174,8 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     fn resume_within(&mut self, step: Step, out: &mut Effects) {
+        // Only a stalled stream gets here with reads left, and nothing would resume it after them.
+        let _finished = self.continue_reads(Step::UNLIMITED, out);
         while let Some((index, data)) = self.backlog.entries.pop_front() {
             let mut cursor = std::mem::take(&mut self.backlog.cursor);
             loop {

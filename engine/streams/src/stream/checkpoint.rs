@@ -103,6 +103,7 @@ impl<B: BlockStorage> Stream<B> {
             leader: LeaderSchedule::default(),
             late_ttls: Default::default(),
             backlog: Default::default(),
+            reads: Default::default(),
             replay: Default::default(),
             must_expire: false,
             running_purge: None,
@@ -126,6 +127,11 @@ impl<B: BlockStorage> Stream<B> {
         stream.configure_parts();
         let report = OpenReport { applied: stream.applied(), warnings: opened.warnings };
         Ok((stream, report))
+    }
+
+    /// Has a stream that was just opened continue on `blocks`, which must hold the same files.
+    pub fn replace_blocks(&mut self, blocks: B) {
+        self.contents.store_mut().replace_blocks(blocks);
     }
 
     /// Writes a durable checkpoint and returns the index up to which the Raft log can be compacted. That is the

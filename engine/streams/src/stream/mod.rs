@@ -10,6 +10,7 @@
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
 //! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
+//! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answers`].
 //! - Pass each entry to [`Stream::record_outcome`] before proposing it, and call [`Stream::begin_replay`] after opening.
 //! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled or busy stream
 //!   start to lead.
@@ -38,6 +39,7 @@ mod log_progress;
 mod loss;
 mod publishing;
 mod queries;
+mod reads;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -56,6 +58,7 @@ pub use digest::Digest;
 pub use dispatch::InboundKind;
 pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
 pub use publishing::DueSchedules;
+pub use reads::QueryAnswer;
 
 use crate::dead_letters::DeadLetters;
 use crate::entry::{push_record, RecordKind};
@@ -82,6 +85,7 @@ pub struct Stream<B: BlockStorage> {
     leader: LeaderSchedule,
     late_ttls: late_ttls::LateTtls,
     backlog: backlog::Backlog,
+    reads: reads::Reads,
     replay: replay::Replay,
     /// Expiry has not ended yet, and must do so before the next record is applied.
     must_expire: bool,

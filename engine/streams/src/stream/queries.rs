@@ -2,30 +2,28 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
+use super::reads::Lookup;
 use super::Stream;
 use crate::api::{
-    ApiError, ConsumerBackup, ConsumerView, Effects, InfoRequest, Query, QueryReply, StalledConsumer, Stalls,
-    StreamState, StreamView,
+    ApiError, ConsumerBackup, ConsumerView, Effects, Query, QueryReply, StalledConsumer, Stalls, StreamState,
 };
 use crate::backup::{push_entries, Sequences};
 use crate::consumer::Consumer;
-use crate::entry::InboundMessage;
-use crate::query::{direct_get, get_message, stream_info, Freshness, GetRequest};
+use crate::query::{stream_state, GetRequest, InfoDetails};
 use crate::store::{BlockStorage, Message, Unreadable};
 
 impl<B: BlockStorage> Stream<B> {
-    /// Runs a query of the control plane.
+    /// Runs a query of the control plane to its end. See also [`Stream::start_query`].
     pub fn query(&mut self, query: Query, now_ns: i64) -> Result<QueryReply, ApiError> {
         let mut unused = Effects::default();
         let ctx = &mut self.env.context(&mut unused);
         Ok(match query {
-            Query::Info(request) => QueryReply::Info(Box::new(self.info(&request))),
-            Query::Config {} => QueryReply::Config(Box::new(self.config().clone())),
+            Query::Info(request) => self.finish_lookup(Lookup::Info(request, InfoDetails::default()))?,
             Query::Message { seq, last_by_subj, next_by_subj, start_time, no_hdr } => {
-                self.stall().map_or(Ok(()), Err)?;
-                let request = GetRequest::single(seq, last_by_subj, next_by_subj, &start_time, no_hdr)?;
-                QueryReply::Message(get_message(self.contents.store_mut(), &request)?)
+                let request = GetRequest::single(seq, last_by_subj, next_by_subj, &start_time, no_hdr);
+                self.finish_lookup(self.message_lookup(request)?)?
             }
+            Query::Config {} => QueryReply::Config(Box::new(self.config().clone())),
             Query::Sequences { first, last, limit } => {
                 QueryReply::Sequences(Sequences::of_store(self.contents.store(), first, last, limit).encode())
             }
@@ -88,19 +86,6 @@ impl<B: BlockStorage> Stream<B> {
         Stalls { consumers: stalled.take(limit).collect(), dead_letters: self.dead_letters.outbox().stuck() }
     }
 
-    /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer.
-    ///
-    /// Sends nothing if the answer needs an unreadable message. The caller may try again or must refuse the request.
-    pub fn direct_get(
-        &mut self,
-        request: &InboundMessage<'_>,
-        freshness: Freshness,
-        out: &mut Effects,
-    ) -> Result<Freshness, Unreadable> {
-        self.stall().map_or(Ok(()), Err)?;
-        direct_get(request, freshness, self.contents.store_mut(), &mut self.env.context(out))
-    }
-
     /// Returns whether a replica without a leader may answer direct gets.
     pub fn allows_stale_reads(&self) -> bool {
         self.config().metadata.get("natsfleet.stale_reads").is_none_or(|value| value != "deny")
@@ -108,7 +93,12 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns the `state` of stream info without options.
     pub fn state(&mut self) -> StreamState {
-        self.info_without_letters(&InfoRequest::default()).state
+        let mut state = stream_state(self.contents.store_mut());
+        state.consumer_count = self.visible_consumers();
+        if self.contents.was_purged() {
+            state.first_seq = self.contents.store().totals().first_seq;
+        }
+        state
     }
 
     /// Reads one message. `Ok(None)` means that the stream does not have it.
@@ -141,18 +131,5 @@ impl<B: BlockStorage> Stream<B> {
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
         push_entries(self.contents.store_mut(), from, to, bytes, out)
-    }
-
-    fn info(&mut self, request: &InfoRequest) -> StreamView {
-        StreamView { dead_letters: self.dead_letters.outbox().describe(None), ..self.info_without_letters(request) }
-    }
-
-    fn info_without_letters(&mut self, request: &InfoRequest) -> StreamView {
-        let mut view = stream_info(self.contents.store_mut(), request);
-        view.state.consumer_count = self.visible_consumers();
-        if self.contents.was_purged() {
-            view.state.first_seq = self.contents.store().totals().first_seq;
-        }
-        view
     }
 }

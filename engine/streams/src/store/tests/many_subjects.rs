@@ -50,9 +50,10 @@ fn wildcards_cost_what_their_literal_tokens_select() {
     let (count, work) = measure(&store, || store.count(&mut Filter::new([b"k.>".as_slice()]), 2));
     assert_eq!((count, work), (5 * USERS - 1, 0));
     for (filter, expected_total) in [("k.>", 5 * USERS), ("k.0.>", 5 * USERS / 2)] {
-        let (page, total) = store.page_of_subjects(filter.as_bytes(), 4..6);
-        let names: Vec<&[u8]> = page.iter().map(Subject::name).collect();
-        assert_eq!((names, total as u64), (vec![&b"k.0.u0.f4"[..], b"k.0.u10.f0"], expected_total));
+        let mut page = SubjectPage::default();
+        while page.advance(&store, filter.as_bytes(), 4..6, store.begin_step(100)).is_err() {}
+        let names: Vec<&str> = page.counts.keys().map(String::as_str).collect();
+        assert_eq!((names, page.total as u64), (vec!["k.0.u0.f4", "k.0.u10.f0"], expected_total));
     }
 }
 

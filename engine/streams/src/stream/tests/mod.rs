@@ -7,10 +7,12 @@ mod consumers;
 mod dead_letters;
 mod holds;
 mod key_order;
+mod long_reads;
 mod publish_formats;
 mod refused_entries;
 mod retention;
 mod schedules;
+mod shapes;
 mod sourcing;
 
 use proptest::prelude::*;

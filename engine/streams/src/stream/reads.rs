@@ -1,0 +1,174 @@
+//! Gets and stream info, which continue over several steps if they are long (ADR-0062).
+//!
+//! No entry is applied while a read is unfinished, so its answer describes one moment. No read starts while an entry waits,
+//! so reads and entries take turns.
+
+use std::collections::VecDeque;
+
+use super::Stream;
+use crate::api::{ApiError, Effects, InfoRequest, Query, QueryReply, StreamView};
+use crate::entry::InboundMessage;
+use crate::query::{DirectGet, Freshness, GetRequest, InfoDetails, MessageSearch};
+use crate::retention::Halt;
+use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
+
+/// A read first gets a step divided by this, because many reads may arrive together.
+const FIRST_ATTEMPTS_PER_STEP: u64 = 8;
+
+/// The result of a query that [`Stream::start_query`] has left unfinished.
+#[derive(Debug)]
+pub struct QueryAnswer {
+    /// Identifies the query.
+    pub request_id: u64,
+    /// Its result.
+    pub result: Result<QueryReply, ApiError>,
+}
+
+/// A query that may be long, with its progress.
+#[derive(Debug)]
+pub(super) enum Lookup {
+    Info(InfoRequest, InfoDetails),
+    Message(GetRequest, MessageSearch),
+}
+
+/// A copy of a direct get request, with the progress of its answer.
+#[derive(Debug)]
+struct LongGet {
+    subject: Vec<u8>,
+    reply: Vec<u8>,
+    headers: Vec<u8>,
+    payload: Vec<u8>,
+    freshness: Freshness,
+    progress: DirectGet,
+}
+
+#[derive(Debug)]
+enum Read {
+    Query { request_id: u64, lookup: Box<Lookup> },
+    Get(Box<LongGet>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    unfinished: VecDeque<Read>,
+    answers: Vec<QueryAnswer>,
+}
+
+impl<B: BlockStorage> Stream<B> {
+    /// Returns whether a read waits for [`Stream::continue_applying`].
+    #[inline]
+    pub fn is_reading(&self) -> bool {
+        !self.reads.unfinished.is_empty()
+    }
+
+    /// Takes the results of the queries that have finished since the last call.
+    #[inline]
+    pub fn take_answers(&mut self) -> Vec<QueryAnswer> {
+        std::mem::take(&mut self.reads.answers)
+    }
+
+    /// Begins the first step of a read.
+    pub(super) fn begin_read(&self) -> Step {
+        self.store().begin_step(self.contents.step_work().div_ceil(FIRST_ATTEMPTS_PER_STEP))
+    }
+
+    /// Like [`Stream::query`], but returns `None` if the query is long. Its result then comes from
+    /// [`Stream::take_answers`].
+    pub fn start_query(&mut self, query: Query, request_id: u64, now_ns: i64) -> Option<Result<QueryReply, ApiError>> {
+        let mut lookup = match query {
+            Query::Info(request) => Lookup::Info(request, InfoDetails::default()),
+            Query::Message { seq, last_by_subj, next_by_subj, start_time, no_hdr } => {
+                match self.message_lookup(GetRequest::single(seq, last_by_subj, next_by_subj, &start_time, no_hdr)) {
+                    Ok(lookup) => lookup,
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            _ => return Some(self.query(query, now_ns)),
+        };
+        let result = self.advance_lookup(&mut lookup, self.begin_read()).ok();
+        if result.is_none() {
+            self.reads.unfinished.push_back(Read::Query { request_id, lookup: Box::new(lookup) });
+        }
+        result
+    }
+
+    /// Returns the result of a lookup, however long that takes.
+    pub(super) fn finish_lookup(&mut self, mut lookup: Lookup) -> Result<QueryReply, ApiError> {
+        loop {
+            if let Ok(result) = self.advance_lookup(&mut lookup, Step::UNLIMITED) {
+                return result;
+            }
+        }
+    }
+
+    pub(super) fn message_lookup(&self, request: Result<GetRequest, ApiError>) -> Result<Lookup, ApiError> {
+        self.stall().map_or(Ok(()), Err)?;
+        Ok(Lookup::Message(request?, MessageSearch::default()))
+    }
+
+    fn advance_lookup(&mut self, lookup: &mut Lookup, step: Step) -> Result<Result<QueryReply, ApiError>, Unfinished> {
+        match lookup {
+            Lookup::Info(request, details) => {
+                details.advance(self.store(), request, step)?;
+                let view = std::mem::take(details).into_view(request, self.state());
+                let dead_letters = self.dead_letters.outbox().describe(None);
+                Ok(Ok(QueryReply::Info(Box::new(StreamView { dead_letters, ..view }))))
+            }
+            Lookup::Message(request, search) => {
+                Ok(search.answer(self.contents.store_mut(), request, step)?.map(QueryReply::Message))
+            }
+        }
+    }
+
+    /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer. A long answer
+    /// leaves the stream [reading](Stream::is_reading).
+    ///
+    /// Sends nothing if the first step needs an unreadable message. The caller may try again or must refuse the request.
+    pub fn direct_get(
+        &mut self,
+        request: &InboundMessage<'_>,
+        freshness: Freshness,
+        out: &mut Effects,
+    ) -> Result<Freshness, Unreadable> {
+        self.stall().map_or(Ok(()), Err)?;
+        let (mut progress, step) = (DirectGet::default(), self.begin_read());
+        match progress.advance((request, freshness), step, self.contents.store_mut(), &mut self.env.context(out)) {
+            Ok(freshness) => Ok(freshness),
+            Err(Halt::Unreadable(cause)) => Err(cause),
+            Err(Halt::Unfinished) => {
+                let [subject, reply, headers, payload] =
+                    [request.subject, request.reply, request.headers, request.payload].map(<[u8]>::to_vec);
+                let get = LongGet { subject, reply, headers, payload, freshness, progress };
+                self.reads.unfinished.push_back(Read::Get(Box::new(get)));
+                Ok(freshness.of_answer(request, &self.config().name))
+            }
+        }
+    }
+
+    fn advance_get(&mut self, get: &mut LongGet, step: Step, out: &mut Effects) -> Result<(), Unfinished> {
+        let LongGet { subject, reply, headers, payload, freshness, progress } = get;
+        let (request, ctx) = (InboundMessage { tag: 0, subject, reply, headers, payload }, &mut self.env.context(out));
+        match progress.advance((&request, *freshness), step, self.contents.store_mut(), ctx) {
+            Ok(_) => {}
+            Err(Halt::Unreadable(cause)) => ctx.out.send(ctx.address(), reply, b"", cause.refusal(), b""),
+            Err(Halt::Unfinished) => return Err(Unfinished),
+        }
+        Ok(())
+    }
+
+    /// Advances the unfinished reads in the order of their arrival.
+    pub(super) fn continue_reads(&mut self, step: Step, out: &mut Effects) -> Result<(), Unfinished> {
+        while let Some(mut read) = self.reads.unfinished.pop_front() {
+            let advanced = self.store().check_step(step).and_then(|()| match &mut read {
+                Read::Get(get) => self.advance_get(get, step, out),
+                Read::Query { request_id, lookup } => {
+                    let result = self.advance_lookup(lookup, step)?;
+                    self.reads.answers.push(QueryAnswer { request_id: *request_id, result });
+                    Ok(())
+                }
+            });
+            advanced.inspect_err(|_| self.reads.unfinished.push_front(read))?;
+        }
+        Ok(())
+    }
+}
