@@ -1,4 +1,6 @@
 //! Stream snapshot transfer, from a leader to followers that are too far behind to catch up from the log.
+//!
+//! A follower writes each chunk and opens the complete snapshot on other threads, and acknowledges the chunk afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,9 +12,12 @@ use natsfleet_streams::stream::Stream;
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
+use crate::exchange::Exchange;
 use crate::replicas::table::Replicas;
+use crate::storage::background::Pending;
 use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
+use crate::storage::disposal::drop_later;
 use crate::storage::reserve::{DiskSize, DISK_FULL};
 use crate::storage::wal::Raft;
 
@@ -34,6 +39,16 @@ struct OutgoingSnapshot {
     lookahead: Option<Vec<u8>>,
 }
 
+/// What another thread makes of a chunk. After the last one, that is the opened stream.
+type Stored = Result<Option<Box<Stream<StreamFiles>>>, String>;
+
+/// A received chunk that is being stored.
+struct Storing {
+    index: u64,
+    number: u32,
+    result: Pending<Stored>,
+}
+
 /// Incoming and outgoing snapshots of all streams.
 pub(crate) struct SnapshotTransfers {
     outgoing: BTreeMap<(u32, PeerId), OutgoingSnapshot>,
@@ -42,7 +57,9 @@ pub(crate) struct SnapshotTransfers {
     retry_at_ns: u64,
     /// Staging files of incoming snapshots.
     incoming: BTreeMap<u32, BlockFiles>,
+    storing: BTreeMap<u32, Storing>,
     dirs: StreamDirs,
+    exchange: Arc<Exchange>,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -66,13 +83,15 @@ pub(crate) fn copy(from: &mut Stream<StreamFiles>, to: &mut BlockFiles) -> Resul
 }
 
 impl SnapshotTransfers {
-    pub(crate) fn new(dirs: StreamDirs, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(dirs: StreamDirs, exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
         Self {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
             retry_at_ns: 0,
             incoming: BTreeMap::new(),
+            storing: BTreeMap::new(),
             dirs,
+            exchange,
             clock,
             events,
         }
@@ -93,21 +112,46 @@ impl SnapshotTransfers {
                 raft.reject_snapshot(group, self.clock.elapsed_ns());
             }
             SnapshotEvent::ChunkReceived { group, index, number, last, data } => {
-                let stored = self.store_chunk(raft, group, number, &data);
-                let stored = stored.and_then(|()| if last { self.install(replicas, group, index) } else { Ok(()) });
-                let now_ns = self.clock.elapsed_ns();
-                match stored {
-                    Ok(()) => raft.ack_snapshot_chunk(group, number, now_ns),
-                    Err(text) => {
-                        self.incoming.remove(&group);
-                        self.dirs.abort_snapshot(group);
-                        let text = format!("failed to install snapshot for group {group}: {text}");
-                        self.events.warn(text);
-                        raft.reject_snapshot(group, now_ns);
-                    }
+                if let Err(text) = self.store_chunk(raft, replicas, group, SnapshotChunk { index, number, last, data })
+                {
+                    self.reject(raft, group, &text);
                 }
             }
         }
+    }
+
+    fn reject(&mut self, raft: &mut Raft, group: u32, reason: &str) {
+        self.events.warn(format!("failed to install snapshot for group {group}: {reason}"));
+        self.abandon(raft, group);
+    }
+
+    fn abandon(&mut self, raft: &mut Raft, group: u32) {
+        self.incoming.remove(&group);
+        self.dirs.abort_snapshot(group);
+        raft.reject_snapshot(group, self.clock.elapsed_ns());
+    }
+
+    /// Acknowledges the chunks that have been stored, and returns the streams that a snapshot has replaced.
+    pub(crate) fn finish_stored(&mut self, raft: &mut Raft, replicas: &mut Replicas) -> Vec<u32> {
+        let mut installed = Vec::new();
+        for (group, mut storing) in std::mem::take(&mut self.storing) {
+            let Some(stored) = storing.result.take(false) else {
+                self.storing.insert(group, storing);
+                continue;
+            };
+            let _step = Activity::Snapshot.enter_for(group);
+            if !self.incoming.contains_key(&group) || !raft.needs_snapshot(group, storing.index) {
+                drop_later(stored);
+                self.abandon(raft, group);
+                continue;
+            }
+            let install = |stream| self.install(replicas, group, stream).map(|()| installed.push(group));
+            match stored.and_then(|opened| opened.map(|stream| *stream).map_or(Ok(()), install)) {
+                Ok(()) => raft.ack_snapshot_chunk(group, storing.number, self.clock.elapsed_ns()),
+                Err(text) => self.reject(raft, group, &text),
+            }
+        }
+        installed
     }
 
     /// Returns when the next queued snapshot can start.
@@ -197,45 +241,67 @@ impl SnapshotTransfers {
         self.incoming.remove(&group);
     }
 
-    fn store_chunk(&mut self, raft: &mut Raft, group: u32, number: u32, bytes: &[u8]) -> Result<(), String> {
+    fn store_chunk(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &Replicas,
+        group: u32,
+        chunk: SnapshotChunk,
+    ) -> Result<(), String> {
+        // Raft has given up the transfer of a chunk that is still being stored.
+        self.storing.remove(&group).into_iter().for_each(drop_later);
         if !raft.files().disk().is_none_or(DiskSize::has_space_for_snapshot) {
             return Err(DISK_FULL.into());
         }
+        let SnapshotChunk { index, number, last, data } = chunk;
         if number == 0 {
             let files = self.dirs.begin_snapshot(group).map_err(|error| error.to_string())?;
             self.incoming.insert(group, files);
         }
-        let files = self.incoming.get_mut(&group).ok_or("first chunk is missing")?;
-        match import(files, bytes) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err("malformed chunk".into()),
-            Err(fault) => Err(fault.to_string()),
-        }
+        let files = self.incoming.get(&group).ok_or("first chunk is missing")?;
+        let exchange = Arc::clone(&self.exchange);
+        let wake = move || exchange.wake_worker();
+        let result = if last {
+            let old = replicas.get(group).ok_or("stream was removed")?.stream();
+            let (setup, config) = (old.setup().clone(), old.config().clone());
+            let open = move |mut files| {
+                import_chunk(&mut files, &data)?;
+                let (stream, _) =
+                    Stream::open(setup, config, StreamFiles::Disk(files)).map_err(|damage| damage.to_string())?;
+                match stream.applied() == index {
+                    true => Ok(Some(Box::new(stream))),
+                    false => Err(format!("snapshot ends at index {}, expected {index}", stream.applied())),
+                }
+            };
+            files.open_later(open, wake)
+        } else {
+            files.write_later(move |mut files| import_chunk(&mut files, &data).map(|()| None), wake)
+        };
+        self.storing.insert(group, Storing { index, number, result });
+        Ok(())
     }
 
-    /// Replaces the stream's files with a fully received snapshot.
-    fn install(&mut self, replicas: &mut Replicas, group: u32, index: u64) -> Result<(), String> {
+    /// Replaces a stream and its files with one that was opened from a complete snapshot.
+    fn install(&mut self, replicas: &mut Replicas, group: u32, mut stream: Stream<StreamFiles>) -> Result<(), String> {
         self.incoming.remove(&group);
         let Some(replica) = replicas.get_mut(group) else { return Err("stream was removed".into()) };
-        let (setup, config) = (replica.stream().setup().clone(), replica.stream().config().clone());
         // The old stream must not write into the new directory.
         replica.stream_mut().finish_checkpoint(true).transpose().map_err(|fault| fault.to_string())?;
-        let files = self.dirs.replace(group).map_err(|error| error.to_string())?;
-        let opened = Stream::open(setup, config, StreamFiles::Disk(files)).map_err(|damage| damage.to_string());
-        let opened = opened.and_then(|(stream, _)| match stream.applied() == index {
-            true => Ok(stream),
-            false => Err(format!("snapshot ends at index {}, expected {index}", stream.applied())),
-        });
-        match opened {
-            Ok(stream) => {
-                replica.install_snapshot(stream);
-                replicas.process_effects(group);
-                self.dirs.commit_replace(group).map_err(|error| error.to_string())
-            }
-            Err(damage) => {
-                self.dirs.rollback_replace(group).map_err(|error| error.to_string())?;
-                Err(damage)
-            }
+        stream.replace_blocks(StreamFiles::Disk(self.dirs.replace(group).map_err(|error| error.to_string())?));
+        replica.install_snapshot(stream);
+        replicas.process_effects(group);
+        // Leftovers are removed by the next snapshot or restart.
+        if let Err(error) = self.dirs.commit_replace(group) {
+            self.events.warn(format!("the former files of group {group} cannot be removed: {error}"));
         }
+        Ok(())
+    }
+}
+
+fn import_chunk(files: &mut BlockFiles, bytes: &[u8]) -> Result<(), String> {
+    match import(files, bytes) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err("malformed chunk".into()),
+        Err(fault) => Err(fault.to_string()),
     }
 }

@@ -1,4 +1,4 @@
-//! A node's background work on stream files: checkpoints, rewrites, removals, writeback and loading (ADR-0041).
+//! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading (ADR-0041).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,6 +16,8 @@ use natsfleet_driver::sys::lock;
 const CHECKPOINT_THREADS: usize = 4;
 /// No more rewrites than this are started, so none waits in a queue.
 pub(crate) const REWRITE_THREADS: usize = 2;
+/// Opening a stream mostly needs a core.
+const OPEN_THREADS: usize = 2;
 const LOAD_THREADS: usize = 4;
 /// On a busy CPU, replaying a backlog yields to live traffic.
 const LOAD_NICE: i32 = 15;
@@ -27,6 +29,7 @@ const WRITEBACKS_MAX: usize = 64;
 pub(crate) struct Background {
     checkpoints: TaskPool,
     rewrites: TaskPool,
+    opens: TaskPool,
     removals: TaskPool,
     writeback: TaskPool,
     loads: TaskPool,
@@ -43,7 +46,7 @@ struct Writing {
 
 /// The result of a task that runs on another thread, if there is one.
 #[derive(Debug)]
-pub(super) struct Pending<T>(Option<Receiver<T>>);
+pub(crate) struct Pending<T>(Option<Receiver<T>>);
 
 impl<T> Default for Pending<T> {
     fn default() -> Self {
@@ -61,7 +64,7 @@ impl<T: Send + 'static> Pending<T> {
     }
 
     /// Returns the result once the task has ended, and waits for that if `wait` is set.
-    pub(super) fn take(&mut self, wait: bool) -> Option<T> {
+    pub(crate) fn take(&mut self, wait: bool) -> Option<T> {
         let receiver = self.0.as_ref()?;
         let result = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
         self.0 = None;
@@ -82,6 +85,7 @@ impl Default for Background {
         Self {
             checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
             rewrites: TaskPool::new("nf-rewrite", REWRITE_THREADS),
+            opens: TaskPool::new("nf-open", OPEN_THREADS),
             removals: TaskPool::new("nf-remove", 1),
             writeback: TaskPool::new("nf-writeback", 1),
             loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
@@ -100,6 +104,11 @@ impl Background {
     /// Like `write_checkpoint`, for the compaction or compression of blocks.
     pub(super) fn rewrite(&self, group: u32, write: impl FnOnce() + Send + 'static) {
         self.write(&self.rewrites, group, write);
+    }
+
+    /// Runs `open`, during which the directory of `group` must not change.
+    pub(super) fn open(&self, group: u32, open: impl FnOnce() + Send + 'static) {
+        self.write(&self.opens, group, open);
     }
 
     fn write(&self, pool: &TaskPool, group: u32, write: impl FnOnce() + Send + 'static) {

@@ -181,6 +181,37 @@ impl BlockFiles {
         files
     }
 
+    /// Like `for_background`, but with the node's index cache, so that a stream can be opened on them.
+    fn for_opening(&self) -> Self {
+        let mut files = self.for_background();
+        files.open = Arc::new(Mutex::new(lock(&self.open).part(usize::MAX, self.failures.clone())));
+        files
+    }
+
+    /// Passes the same files to `write` on another thread, and then calls `on_end`.
+    pub(crate) fn write_later<T: Send + 'static>(
+        &self,
+        write: impl FnOnce(Self) -> T + Send + 'static,
+        on_end: impl FnOnce() + Send + 'static,
+    ) -> Pending<T> {
+        let (mut pending, files) = (Pending::default(), self.for_background());
+        let task = pending.start(move || write(files));
+        self.background().write_checkpoint(self.group, move || _ = (task(), on_end()));
+        pending
+    }
+
+    /// Like `write_later`, for opening a stream. The stream must then be given files that the worker has opened.
+    pub(crate) fn open_later<T: Send + 'static>(
+        &self,
+        open: impl FnOnce(Self) -> T + Send + 'static,
+        on_end: impl FnOnce() + Send + 'static,
+    ) -> Pending<T> {
+        let (mut pending, files) = (Pending::default(), self.for_opening());
+        let task = pending.start(move || open(files));
+        self.background().open(self.group, move || _ = (task(), on_end()));
+        pending
+    }
+
     fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
         EncryptedFile::new(file, FileId::Stream { group: self.group, name }, &self.keys)
     }

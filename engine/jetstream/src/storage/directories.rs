@@ -284,7 +284,7 @@ impl StreamDirs {
         BlockFiles::open(self.incoming(group), self.keys.clone(), self.cache(group))
     }
 
-    /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace` or `rollback_replace`.
+    /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace`.
     pub(crate) fn replace(&self, group: u32) -> io::Result<BlockFiles> {
         let (current, former) = (self.path(group), self.former(group));
         // Background writes go by path, and must not reach the new directory.
@@ -305,15 +305,6 @@ impl StreamDirs {
     /// Removes the old files.
     pub(crate) fn commit_replace(&self, group: u32) -> io::Result<()> {
         self.delete(&self.former(group)).map(drop)
-    }
-
-    /// Discards the snapshot and restores the old files.
-    pub(crate) fn rollback_replace(&self, group: u32) -> io::Result<()> {
-        self.delete(&self.path(group))?;
-        if self.former(group).try_exists()? {
-            fs::rename(self.former(group), self.path(group))?;
-        }
-        sync_directory(&self.streams)
     }
 
     /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
@@ -428,10 +419,6 @@ mod tests {
     fn snapshot_replaces_old_state() {
         let (_temp, dirs) = setup("replace");
         assert_eq!(state(&dirs.replace(7).unwrap()), 5);
-        dirs.rollback_replace(7).unwrap();
-        assert_eq!(state(&dirs.open(7).unwrap()), 3);
-        dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
-        dirs.replace(7).unwrap();
         dirs.commit_replace(7).unwrap();
         assert_eq!(state(&dirs.open(7).unwrap()), 5);
         assert_eq!(dirs.groups().unwrap(), [7]);

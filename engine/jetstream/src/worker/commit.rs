@@ -47,6 +47,9 @@ impl StreamWorker {
             self.exchange.release_taken();
             self.stall_timer.on_write_end();
         }
+        // A snapshot has plain blocks.
+        let installed = self.snapshots.finish_stored(&mut self.raft, &mut self.replicas);
+        installed.into_iter().for_each(|group| self.checkpoints.on_changed(group));
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
         self.run_maintenance();
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
@@ -91,11 +94,6 @@ impl StreamWorker {
                 SnapshotEvent::Aborted { group: META, to } => self.meta.drop_snapshot(to),
                 SnapshotEvent::ChunkReceived { group: META, index, number, last, data } => {
                     self.meta.receive_chunk(&mut self.raft, (index, number), last, &data);
-                }
-                SnapshotEvent::ChunkReceived { group, last: true, .. } => {
-                    self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot);
-                    // A snapshot has plain blocks.
-                    self.checkpoints.on_changed(group);
                 }
                 _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::{MemoryBlocks, StorageError};
-use natsfleet_streams::stream::{Effects, OpenError, Storage, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::stream::{Effects, OpenError, OpenReport, Storage, Stream, StreamConfig, StreamSetup};
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
@@ -26,6 +26,29 @@ use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;
 const POLL_NS: u64 = 2_000_000;
+
+/// What the control plane says about a stream that is to be opened or created.
+pub(super) struct OpenRequest {
+    pub setup: StreamSetup,
+    pub config: StreamConfig,
+    pub placement: Placement,
+}
+
+impl OpenRequest {
+    fn has_peers(&self, raft: &Raft) -> bool {
+        self.placement.nodes.iter().any(|node| *node != raft.peer_id().node)
+    }
+}
+
+/// The files of a stream that is not open yet.
+pub(super) struct FoundFiles {
+    pub files: BlockFiles,
+    /// They differ from the manifest.
+    pub is_damaged: bool,
+}
+
+/// The result of [`Stream::open`].
+pub(super) type Opened = Result<(Stream<StreamFiles>, OpenReport), OpenError>;
 
 /// Keeps each stream's files, Raft group and table entry consistent while the stream is created, replaced or removed.
 pub(super) struct Lifecycle {
@@ -98,25 +121,22 @@ impl Lifecycle {
         Ok(self.dirs.groups()?.into_iter().chain(logged).collect())
     }
 
-    /// Opens or creates a stream, and creates or joins its Raft group.
-    pub(super) fn open(
+    /// Returns the files of a stream that is not open, and the damage that they are known to have. A stream that bypasses
+    /// the WAL has none, and is created right away.
+    pub(super) fn find_files(
         &mut self,
-        raft: &mut Raft,
+        raft: &Raft,
         replicas: &mut Replicas,
-        checkpoints: &mut Checkpoints,
-        mut setup: StreamSetup,
-        config: StreamConfig,
-        placement: &Placement,
-    ) -> Result<(), OpenError> {
-        let (group, me) = (setup.group, raft.peer_id());
-        let is_known = self.recovered.contains(&group);
-        let has_peers = placement.nodes.iter().any(|node| *node != me.node);
-        setup.in_memory = config.storage == Storage::Memory && !has_peers && !is_known;
+        request: &mut OpenRequest,
+    ) -> Result<Option<FoundFiles>, OpenError> {
+        let (has_peers, OpenRequest { setup, config, .. }) = (request.has_peers(raft), request);
+        let group = setup.group;
+        setup.in_memory = config.storage == Storage::Memory && !has_peers && !self.recovered.contains(&group);
         if setup.in_memory {
             let files = StreamFiles::Memory(MemoryBlocks::default());
-            let (stream, _) = Stream::open(setup, config, files)?;
+            let (stream, _) = Stream::open(setup.clone(), config.clone(), files)?;
             replicas.insert(group, Replica::in_memory(stream));
-            return Ok(());
+            return Ok(None);
         }
         if !self.are_dirs_synced {
             self.dirs.sync().map_err(unavailable)?;
@@ -125,7 +145,22 @@ impl Lifecycle {
         let files = self.dirs.open_lazily(group).map_err(unavailable)?;
         let damage = self.dirs.check(group).map_err(unavailable)?.damage();
         damage.iter().for_each(|damage| report_damage(&self.events, group, damage));
-        let (mut stream, applied) = match self.open_stream(setup.clone(), config.clone(), files) {
+        Ok(Some(FoundFiles { files, is_damaged: damage.is_some() }))
+    }
+
+    /// Adds a stream that was opened on those files, and creates or joins its Raft group.
+    pub(super) fn add(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        checkpoints: &mut Checkpoints,
+        request: OpenRequest,
+        (opened, is_damaged): (Opened, bool),
+    ) -> Result<(), OpenError> {
+        let (has_peers, OpenRequest { setup, config, placement }) = (request.has_peers(raft), request);
+        let (group, me) = (setup.group, raft.peer_id());
+        let is_known = self.recovered.contains(&group);
+        let (mut stream, applied) = match self.report_warnings(opened) {
             Err(OpenError::Corrupt(damage)) => {
                 if !has_peers {
                     // A read error may pass, so the only copy stays in place.
@@ -176,7 +211,7 @@ impl Lifecycle {
         raft.assign(group, &placement.nodes);
         checkpoints.on_stream_opened(group, applied, is_erasing);
         replicas.process_effects(group);
-        if applied > stored || damage.is_some() && applied >= compacted {
+        if applied > stored || is_damaged && applied >= compacted {
             // This overwrites the checkpoint that was not used.
             checkpoints.checkpoint(raft, replicas, group);
         }
@@ -288,17 +323,12 @@ impl Lifecycle {
         config: StreamConfig,
     ) -> Result<(Stream<StreamFiles>, u64), OpenError> {
         let files = self.dirs.open(setup.group).map_err(unavailable)?;
-        self.open_stream(setup, config, files)
+        self.report_warnings(Stream::open(setup, config, StreamFiles::Disk(files)))
     }
 
-    fn open_stream(
-        &mut self,
-        setup: StreamSetup,
-        config: StreamConfig,
-        files: BlockFiles,
-    ) -> Result<(Stream<StreamFiles>, u64), OpenError> {
-        let name = setup.name.clone();
-        let (stream, report) = Stream::open(setup, config, StreamFiles::Disk(files))?;
+    fn report_warnings(&self, opened: Opened) -> Result<(Stream<StreamFiles>, u64), OpenError> {
+        let (stream, report) = opened?;
+        let name = &stream.setup().name;
         self.events.push(
             report
                 .warnings

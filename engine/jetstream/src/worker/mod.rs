@@ -13,6 +13,7 @@ mod config;
 mod damage;
 mod file_checks;
 mod lifecycle;
+mod opening;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,7 @@ use crate::storage::wal::{Raft, WalSize, META};
 use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
+use crate::worker::opening::Opening;
 use natsfleet_driver::sys::lock;
 use natsfleet_driver::StreamExchange;
 
@@ -82,6 +84,8 @@ pub(crate) struct StreamWorker {
     direct_gets: DirectGets,
     api_reads: ApiReads,
     lifecycle: Lifecycle,
+    /// The large streams that other threads are opening.
+    opening: Vec<Opening>,
     meta: MetaGroup,
     snapshots: SnapshotTransfers,
     membership: MembershipChanges,
@@ -159,10 +163,11 @@ impl StreamWorker {
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
+            opening: Vec::new(),
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
             repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
-            snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs, Arc::clone(&exchange), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
             transfers: LeaderTransfers::new(clock),
             space: DiskSpace::new(clock, Arc::clone(&events)),
@@ -237,6 +242,7 @@ impl StreamWorker {
             self.dispatch(&messages);
             self.exchange.recycle(messages);
         }
+        self.finish_opening(None);
         for request in inbox.requests {
             self.execute(request);
         }

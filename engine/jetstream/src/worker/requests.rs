@@ -2,17 +2,17 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
-use natsfleet_streams::api::{ApiError, AuditEncoder, StreamConfig, StreamSetup};
+use natsfleet_streams::api::{ApiError, AuditEncoder};
 use natsfleet_streams::formats::{Format, PAYLOAD_FILES_FORMAT};
 use natsfleet_streams::raft::Role;
-use natsfleet_streams::stream::OpenError;
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
-use crate::interface::{Operation, OperationReply, Placement, Reply, StreamCounts};
+use crate::interface::{Operation, OperationReply, Reply, StreamCounts};
 use crate::replicas::replica::Replica;
 use crate::replication::status;
 use crate::storage::wal::META;
+use crate::worker::lifecycle::OpenRequest;
 use crate::worker::StreamWorker;
 
 /// The outcome of an operation. There is no reply yet if the part that carries it out sends one later.
@@ -47,6 +47,18 @@ fn enter_activity(request: &Request) -> Entered {
     }
 }
 
+/// Returns the stream whose files or members an operation changes.
+fn changed_group(operation: &Operation) -> Option<u32> {
+    match operation {
+        Operation::OpenStream { setup, .. } => Some(setup.group),
+        Operation::RemoveStream { group }
+        | Operation::Quarantine { group, .. }
+        | Operation::Assign { group, .. }
+        | Operation::ChangeMembers { group, .. } => Some(*group),
+        _ => None,
+    }
+}
+
 impl StreamWorker {
     pub(super) fn execute(&mut self, request: Request) {
         let _step = enter_activity(&request);
@@ -60,32 +72,6 @@ impl StreamWorker {
             Request::Query { group, query, id } => self.replicas.query(group, query, id),
             Request::ResumeDelivery => self.replicas.deliver_all(),
         }
-    }
-
-    /// Opens or creates a stream. A role event follows the response.
-    fn open_stream(
-        &mut self,
-        setup: StreamSetup,
-        config: StreamConfig,
-        placement: &Placement,
-        request_id: u64,
-    ) -> Outcome {
-        let group = setup.group;
-        if !self.replicas.contains(group) {
-            let Self { raft, replicas, checkpoints, .. } = self;
-            self.lifecycle.open(raft, replicas, checkpoints, setup, config, placement).map_err(|error| {
-                let code = if matches!(error, OpenError::Storage(_)) { 503 } else { 500 };
-                ApiError { code, ..ApiError::new(ErrorCode::StreamCreateFailed, error.to_string()) }
-            })?;
-        }
-        let replica = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?;
-        let role = if replica.is_in_memory() { Some(Role::Leader) } else { self.raft.role(group) };
-        if replica.stream().needs_repair() {
-            self.replicas.process_effects(group);
-        }
-        self.events.reply(request_id, OperationReply::Done(()));
-        role.into_iter().for_each(|role| self.handle_role_change(group, role));
-        Ok(None)
     }
 
     /// Prepares a memory stream for replication by moving it to files and creating its Raft group.
@@ -109,9 +95,13 @@ impl StreamWorker {
         let now_ns = self.clock.elapsed_ns();
         let status = |worker: &Self, group| status::group(&worker.raft, &worker.replicas, &worker.meta, group, now_ns);
         let reply = |reply| Ok(Some(reply));
+        if let Some(group) = changed_group(&operation) {
+            self.finish_opening(Some(group));
+        }
         match operation {
             Operation::OpenStream { setup, config, placement } => {
-                return self.open_stream(*setup, *config, &placement, request_id)
+                self.open_stream(OpenRequest { setup: *setup, config: *config, placement }, request_id);
+                return Ok(None);
             }
             Operation::RemoveStream { group } => {
                 self.direct_gets.remove(&mut self.replicas, group);

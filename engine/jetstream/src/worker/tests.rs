@@ -184,6 +184,7 @@ impl Cluster {
         let config = serde_json::from_str(config).unwrap();
         self.worker(node)
             .submit(Operation::OpenStream { setup: Box::new(setup), config, placement: placement.clone() }, 1);
+        self.worker(node).finish_opening(Some(group));
     }
 
     /// Runs one iteration on every node and delivers the packets.

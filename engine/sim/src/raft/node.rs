@@ -18,6 +18,16 @@ use crate::rng::SimRng;
 /// A model snapshot is sent as two chunks of this size.
 const MODEL_CHUNK_BYTES: usize = 12;
 
+/// How long a node takes to store a snapshot chunk. The longest outlasts an election.
+const STORING_NS: [u64; 6] = [0, 0, 0, 0, 30_000_000, 1_200_000_000];
+
+/// A received snapshot chunk that is being stored.
+#[derive(Debug)]
+struct Storing {
+    chunk: SnapshotChunk,
+    done_ns: u64,
+}
+
 /// The model state machine: a hash of all applied entries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ModelState {
@@ -110,6 +120,7 @@ pub struct Node {
     real_streams: bool,
     /// Model snapshots being sent.
     outgoing_snapshots: BTreeMap<(GroupId, PeerId), ModelState>,
+    storing: BTreeMap<GroupId, Storing>,
     /// The process is suspended until this time.
     pub paused_until_ns: u64,
     /// The node loses power during its next poll.
@@ -149,6 +160,7 @@ impl Node {
             raft: None,
             streams: BTreeMap::new(),
             outgoing_snapshots: BTreeMap::new(),
+            storing: BTreeMap::new(),
             paused_until_ns: 0,
             crash_pending: false,
             notices: Vec::new(),
@@ -205,6 +217,7 @@ impl Node {
             self.disk = std::mem::take(raft.files());
         }
         self.outgoing_snapshots.clear();
+        self.storing.clear();
         self.reads.clear();
         self.pending_removals.clear();
         self.crash_pending = false;
@@ -304,27 +317,36 @@ impl Node {
                     }
                 }
                 SnapshotEvent::ChunkReceived { group, index, number, last, data } => {
-                    let stream = stream_of(&mut self.streams, group, self.real_streams)?;
-                    let state = match stream.receive_chunk(group, number, last, &data) {
-                        Err(_) if checker.corrupted => {
-                            raft.reject_snapshot(group, now_ns);
-                            continue;
-                        }
-                        state => state.map_err(|error| format!("node {}, group {group}: {error}", self.id))?,
-                    };
-                    if let Some(state) = state {
-                        let checked = if state.index == index {
-                            checker.check(group, state)
-                        } else {
-                            Err("index mismatch".into())
-                        };
-                        checked.map_err(|error| format!("node {}, snapshot: {error}", self.id))?;
-                        (stream.current, stream.saved) = (state, state);
-                        checker.snapshots += 1;
-                    }
-                    raft.ack_snapshot_chunk(group, number, now_ns);
+                    let choice = siphash((index, now_ns), &number.to_le_bytes()) as usize % STORING_NS.len();
+                    let chunk = SnapshotChunk { number, index, last, data };
+                    self.storing.insert(group, Storing { chunk, done_ns: now_ns + STORING_NS[choice] });
                 }
             }
+        }
+        let stored: BTreeMap<GroupId, Storing>;
+        (stored, self.storing) =
+            std::mem::take(&mut self.storing).into_iter().partition(|(_, one)| one.done_ns <= now_ns);
+        for (group, Storing { chunk, .. }) in stored {
+            let SnapshotChunk { number, index, last, data } = chunk;
+            if !raft.needs_snapshot(group, index) {
+                continue;
+            }
+            let stream = stream_of(&mut self.streams, group, self.real_streams)?;
+            let state = match stream.receive_chunk(group, number, last, &data) {
+                Err(_) if checker.corrupted => {
+                    raft.reject_snapshot(group, now_ns);
+                    continue;
+                }
+                state => state.map_err(|error| format!("node {}, group {group}: {error}", self.id))?,
+            };
+            if let Some(state) = state {
+                let checked =
+                    if state.index == index { checker.check(group, state) } else { Err("index mismatch".into()) };
+                checked.map_err(|error| format!("node {}, snapshot: {error}", self.id))?;
+                (stream.current, stream.saved) = (state, state);
+                checker.snapshots += 1;
+            }
+            raft.ack_snapshot_chunk(group, number, now_ns);
         }
         for (group, file) in ready.payload_files {
             if let Some(real) = self.streams.get_mut(&group).and_then(|stream| stream.real.as_mut()) {

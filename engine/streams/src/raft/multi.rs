@@ -382,6 +382,13 @@ impl<F: WalFiles> MultiRaft<F> {
         self.with_replica(group, now_ns, |replica, ctx| replica.ack_snapshot_chunk(number, ctx));
     }
 
+    /// Returns whether the snapshot at `index` is still to be installed. A caller that stores a chunk in the background
+    /// asks this before it acknowledges the chunk, and otherwise rejects the snapshot.
+    pub fn needs_snapshot(&self, group: GroupId, index: u64) -> bool {
+        let incoming = self.replicas.get(&group).and_then(|replica| replica.incoming_snapshot.as_ref());
+        incoming.is_some_and(|incoming| incoming.index == index)
+    }
+
     /// Aborts an outgoing snapshot that cannot be completed. It will be requested again from chunk 0.
     pub fn restart_snapshot(&mut self, group: GroupId, to: PeerId, now_ns: u64) {
         self.with_replica(group, now_ns, |replica, _| replica.restart_snapshot(to));

@@ -153,7 +153,10 @@ impl Replica {
         if let Some(incoming) = self.incoming_snapshot.take_if(|_| last) {
             // No entries were delivered during the transfer, so the stream is exactly at `index`.
             (self.applying_index, self.checkpoint) = (index, index);
-            if index > self.commit {
+            if index < self.log.last_index() && self.log.term(index) == Some(incoming.term) {
+                // The later entries arrived while the chunk was stored, and their leader may count on this replica.
+                (self.commit, self.hard_state_dirty) = (self.commit.max(index), true);
+            } else if index > self.commit {
                 self.log.reset(index, incoming.term);
                 self.members = vec![(index, incoming.members)];
                 (self.commit, self.logged, self.stable) = (index, index, index);

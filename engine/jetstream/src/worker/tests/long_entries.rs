@@ -1,5 +1,6 @@
-//! An entry that takes many steps holds up only its own stream.
+//! An entry, a read or an opening that takes many steps holds up only its own stream.
 
+use natsfleet_streams::api::InfoRequest;
 use natsfleet_streams::store::STEP_WORK;
 
 use super::*;
@@ -85,5 +86,64 @@ fn purge_is_complete_after_a_kill_or_a_shutdown_in_its_middle() {
         cluster.restart(1, &placement, CONFIG);
         cluster.publish(1, b"new");
         assert_eq!((cluster.messages(1), cluster.warnings().len()), (2, 0));
+    }
+}
+
+#[test]
+fn long_get_describes_one_moment_and_holds_up_no_other_stream() {
+    let (mut cluster, placement) = Cluster::with_stream(1);
+    cluster.open_group(1, OTHER, &placement, r#"{"name":"O","subjects":["o"]}"#);
+    cluster.publish(MESSAGES, b"old");
+    cluster.sent.clear();
+    cluster.client_send(1, InboundKind::DirectGet, "$JS.API.DIRECT.GET.S", br#"{"seq":1,"batch":1000000}"#);
+    cluster.wait_for("the first messages", |cluster| !cluster.sent.is_empty());
+    cluster.worker(1).submit_command(PURGE, 8);
+    cluster.send_to_group(1, OTHER, InboundKind::Publish, "o", b"other");
+    cluster.wait_for("the purge", |cluster| cluster.reply_to(1, 8).is_some());
+    let ack = cluster.sent.iter().position(|sent| sent.payload == r#"{"stream":"O","seq":1}"#);
+    assert!(ack.is_some_and(|at| at < MESSAGES / 2), "{ack:?}");
+    assert_eq!(cluster.sent.iter().filter(|sent| sent.payload == "old").count(), MESSAGES);
+}
+
+#[test]
+fn long_query_is_answered_unless_its_stream_is_removed() {
+    for is_removed in [false, true] {
+        let (mut cluster, _) = Cluster::with_stream(1);
+        cluster.publish(MESSAGES, b"old");
+        cluster.worker(1).submit_command(r#"{"delete_message":{"seq":2,"no_erase":true}}"#, 9);
+        cluster.wait_for("the deletion", |cluster| cluster.reply_to(1, 9).is_some());
+        let query = Query::Info(InfoRequest { deleted_details: true, ..InfoRequest::default() });
+        cluster.worker(1).execute(Request::Query { group: GROUP, query, id: 7 });
+        assert!(cluster.worker(1).replicas.get(GROUP).unwrap().stream().is_reading());
+        if is_removed {
+            cluster.worker(1).submit(Operation::RemoveStream { group: GROUP }, 6);
+        }
+        let has_failed = |event: &StreamEvent| matches!(event, StreamEvent::RequestFailed { request_id: 7, .. });
+        cluster.wait_for("the response", |cluster| match is_removed {
+            true => cluster.member(1).events.iter().any(has_failed),
+            false => matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.deleted == [2]),
+        });
+    }
+}
+
+#[test]
+fn large_stream_opens_on_another_thread_and_can_be_removed_meanwhile() {
+    for is_removed in [false, true] {
+        let (mut cluster, placement) = Cluster::with_stream(1);
+        cluster.publish(1000, b"old");
+        cluster.checkpoint(1);
+        cluster.kill(1);
+        cluster.start(1);
+        let setup = Box::new(StreamSetup { name: "S".into(), group: GROUP, ..StreamSetup::default() });
+        let config = serde_json::from_str(CONFIG).unwrap();
+        cluster.worker(1).submit(Operation::OpenStream { setup, config, placement }, 5);
+        assert!(!cluster.worker(1).replicas.contains(GROUP));
+        if is_removed {
+            cluster.worker(1).submit(Operation::RemoveStream { group: GROUP }, 6);
+        }
+        cluster.wait_for("the responses", |cluster| cluster.reply_to(1, 5 + u64::from(is_removed)).is_some());
+        assert_eq!(cluster.store_dir(1).join(format!("streams/{GROUP}")).exists(), !is_removed);
+        let messages = cluster.worker(1).replicas.state(GROUP).map(|state| state.messages);
+        assert_eq!(messages, (!is_removed).then_some(1000));
     }
 }
