@@ -178,7 +178,11 @@ class BackupTransfers:
         """Yield the compressed archive incrementally."""
         compressor = S2Session("s2_fast")
         views = await self._store.query(stream.group, queries.ConsumerStates()) if consumers else []
-        yield compressor.compress(encode_archive_head(state, views))
+        # The head of a stream with a million unacknowledged messages has 60 MB.
+        head = await trio.to_thread.run_sync(encode_archive_head, state, views)
+        for start in range(0, len(head), CHUNK_BYTES):
+            yield compressor.compress(head[start : start + CHUNK_BYTES])
+            await trio.lowlevel.checkpoint()
         next_seq = state.first_seq
         while next_seq and state.messages:
             chunk = await self._store.operate(Archive(stream.group, next_seq, state.last_seq, CHUNK_BYTES))
