@@ -156,6 +156,10 @@ class Server:
                 select.select([handle], [], [], STOP_SECONDS_MAX)
         self.stop()
 
+    def read_log(self) -> list[str]:
+        """Return the lines that the server has logged since it was last started."""
+        return self._log.read_text(errors="replace").splitlines()
+
     def failure(self, text: str) -> ServerFailedError:
         """Build an error that includes the tail of the log."""
         tail = self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace").strip()

@@ -63,6 +63,7 @@ class Meter:
             self._wait_served()
             self._wait_quiet()
         self._probe.take()
+        nodes.take_long_steps()
         before, calls, ended, is_quiet = self._read_usage(), 0, None, False
         try:
             while calls < times and (not calls or time.monotonic() - before.at < _REPEAT_SECONDS):
@@ -90,6 +91,7 @@ class Meter:
                 wait_s=wait_s,
                 idle_wait_s=self._idle_wait_s,
                 elections=tuple(sorted(elected)),
+                long_steps=nodes.take_long_steps(),
                 is_still_busy=bool(ended) and not is_quiet,
             )
         return calls

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import urllib.error
 import urllib.parse
@@ -29,6 +30,8 @@ _CONFIG = f"""accounts {{
 system_account: {_SYSTEM_ACCOUNT}
 no_auth_user: {USER}
 """
+_STALL_DETECTOR = "fleet { long_step: 30ms }\n"
+_LONG_STEP = "Long step: "
 _OTHER_STREAMS = ("P0", "P1", "P2", "P3")
 _META_GROUP = "_meta_"
 
@@ -55,8 +58,10 @@ class Nodes:
         self.replicas = replicas
         self.timeout_s = timeout_s
         self._groups: list[RaftGroup] = []
+        self._seen_lines: set[str] = set()
+        config = _CONFIG + (_STALL_DETECTOR if launch.label == "ours" else "")
         with contextlib.ExitStack() as stack:
-            self.deployment = stack.enter_context(Deployment(launch, replicas=replicas, config=_CONFIG, monitored=True))
+            self.deployment = stack.enter_context(Deployment(launch, replicas=replicas, config=config, monitored=True))
             self._create_other_streams()
             self._cleanup = stack.pop_all()
         self._saved = self.deployment.directory / "saved"
@@ -78,6 +83,13 @@ class Nodes:
     def probe_targets(self) -> list[probe.Target]:
         """Return the other account's requests."""
         return probe.list_targets([server.load_port for server in self.deployment.servers], _OTHER_STREAMS)
+
+    def take_long_steps(self) -> tuple[str, ...]:
+        """Return what natsfleet's stall detector has logged since the previous call."""
+        lines = (line for server in self.deployment.servers for line in server.read_log() if _LONG_STEP in line)
+        new = [line for line in lines if line not in self._seen_lines]
+        self._seen_lines.update(new)
+        return tuple(line.partition(_LONG_STEP)[2] for line in new)
 
     def save(self) -> None:
         """Stop the servers, copy their stores, and start them again."""
@@ -124,6 +136,7 @@ class Nodes:
         return max((groups[group.name].term for groups in accounts.values() if group.name in groups), default=0)
 
     def _start(self) -> None:
+        os.sync()  # Otherwise the servers' fsyncs would wait for the copy of a store.
         for server in self.deployment.servers:
             server.start(self.timeout_s)
         for number in range(self.replicas):

@@ -19,12 +19,13 @@ def format_heading(cell: Cell) -> str:
 
 
 def format_line(cell: Cell) -> str:
-    """Return a cell as one line."""
+    """Return a cell as one line, and the long steps that may explain a wait below it."""
     notes = [f"MISSES {', '.join(cell.misses)}" if cell.misses else "", cell.problem]
     if cell.figures and cell.figures.is_still_busy:
         notes.append("still busy")
     figures = _format_figures(cell.figures) if cell.figures else [MISSING] * len(_COLUMNS)
-    return f"{_align(cell.operation, figures)}  {'; '.join(filter(None, notes))}".rstrip()
+    line = f"{_align(cell.operation, figures)}  {'; '.join(filter(None, notes))}".rstrip()
+    return "\n    ".join([line, *(cell.figures.long_steps if cell.figures and "wait" in cell.misses else ())])
 
 
 def format_summary(cells: Sequence[Cell]) -> str:

@@ -14,6 +14,7 @@ class Figures(Struct, frozen=True, kw_only=True):
 
     `cpu_noise_s` is how far `cpu_s` may be off, because the cost of the other account's requests varies.
     `elections` names the kinds of Raft group that had one, except for those that the operation asked for.
+    `long_steps` holds what the stall detector logged meanwhile.
     """
 
     repetitions: int
@@ -25,6 +26,7 @@ class Figures(Struct, frozen=True, kw_only=True):
     wait_s: float
     idle_wait_s: float
     elections: tuple[str, ...] = ()
+    long_steps: tuple[str, ...] = ()
     is_still_busy: bool = False
 
 
