@@ -4,7 +4,7 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
-PREVIOUS_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
+PREVIOUS_RELEASE := d21e9285977d33a0c9c77be6c5a69be3bd9e615b
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 # Link-time optimization of the engine. Tests and lint use `off`, which cuts build time by a quarter. Other targets then
