@@ -12,7 +12,7 @@ pub enum Format {
     /// Adds schedules, dead letters and further replicated consumer state. Stored formats 3 and 4 change only files, and
     /// use this version too.
     V2 = 2,
-    /// Adds consumers that are ordered by key.
+    /// Adds consumers that are ordered by key. Stored format 6 changes only files, and uses this version too.
     V5 = 5,
 }
 
@@ -34,6 +34,9 @@ impl Format {
 
 /// The first stored format whose WAL may have payload files. Entries and checkpoints keep their version.
 pub const PAYLOAD_FILES_FORMAT: u8 = 4;
+
+/// The first stored format whose checkpoints may have page files. Entries and checkpoints keep their version.
+pub const PAGE_FILES_FORMAT: u8 = 6;
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment (ADR-0053).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +73,10 @@ pub struct Magic {
 pub const WAL: Magic = Magic { bytes: b"nfwal 01", digits: 2 };
 /// A stream's checkpoint.
 pub const STATE: Magic = Magic { bytes: b"nfstate1", digits: 1 };
+/// A stream's checkpoint, of which parts are in page files.
+pub const PAGED_STATE: Magic = Magic { bytes: b"nfstate2", digits: 1 };
+/// A page file. The state file that refers to it determines its version.
+pub const PAGES: Magic = Magic { bytes: b"nfpages1", digits: 1 };
 /// A block of messages.
 pub const BLOCK: Magic = Magic { bytes: b"nfblock1", digits: 1 };
 /// The record of the files that a store must have.
@@ -89,18 +96,37 @@ impl Magic {
         }
         let [found, supported] = [found, supported].map(String::from_utf8_lossy);
         Err(format!(
-            "has format version {found}, but this release reads only version {supported}; run the release that wrote it"
+            "has format version {found}, but this release reads only up to version {supported}; run the release that wrote it"
         ))
     }
 }
 
+/// Like [`Magic::check`], for a state file, which has one of two versions.
+pub(crate) fn check_state(prefix: &[u8], is_intact: bool) -> Result<(), String> {
+    STATE.check(prefix, || is_intact).or_else(|_| PAGED_STATE.check(prefix, || is_intact))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Format, WAL};
+    use super::{check_state, Format, PAGED_STATE, STATE, WAL};
 
     #[test]
     fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        assert_eq!([1, 2, 3, 4, 5].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5]);
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5, 5]);
+    }
+
+    #[test]
+    fn state_file_has_two_versions_of_which_release_1_0_refuses_the_second() {
+        assert!(STATE.check(PAGED_STATE.bytes, || false).is_err());
+        assert!(check_state(b"nfstate3", true).is_err());
+        for magic in [STATE, PAGED_STATE] {
+            assert_eq!(check_state(magic.bytes, true), Ok(()));
+            for bit in 0..8 {
+                let mut flipped = *magic.bytes;
+                flipped[7] ^= 1 << bit;
+                assert_eq!(check_state(&flipped, false), Ok(()));
+            }
+        }
     }
 
     #[test]

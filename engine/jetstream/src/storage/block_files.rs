@@ -31,6 +31,8 @@ const AUTHENTICATED_READ_BYTES: usize = 256;
 const PAGE_BYTES: usize = 4 << 10;
 /// A block is written back in pieces of this size.
 const WRITEBACK_BYTES: u64 = 1 << 20;
+/// Fewer bytes of new pages stay in the state file.
+const PAGE_FILE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 20 };
 const TEMP_SUFFIX: &str = ".new";
 
 /// The storage backend of a stream.
@@ -275,7 +277,7 @@ impl BlockFiles {
     /// Makes the name of a file durable, unless the state file of the same checkpoint will.
     fn sync_name(&self, name: FileName) -> io::Result<()> {
         match name {
-            FileName::Block(_) | FileName::Index(_) if self.writes_checkpoint => Ok(()),
+            FileName::Block(_) | FileName::Index(_) | FileName::Pages { .. } if self.writes_checkpoint => Ok(()),
             _ => sync_directory(&self.directory),
         }
     }
@@ -305,12 +307,12 @@ impl BlockFiles {
         self.replace_file(name, &bytes, false).map_err(|error| to_storage_error(&error))
     }
 
-    /// Removes the blocks that a crash has left partly written. A secure delete would not reach the messages in them.
-    pub(super) fn remove_partial_blocks(&self) -> io::Result<()> {
+    /// Removes the blocks and page files that a crash has left partly written. A secure delete would not reach them.
+    pub(super) fn remove_partial_files(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let name = entry.file_name().to_str().and_then(|text| FileName::parse(text.strip_suffix(TEMP_SUFFIX)?));
-            if matches!(name, Some(FileName::Block(_) | FileName::Compressed(_))) {
+            if matches!(name, Some(FileName::Block(_) | FileName::Compressed(_) | FileName::Pages { .. })) {
                 self.failures.remove_file(&entry.path());
             }
         }
@@ -400,6 +402,10 @@ impl BlockStorage for BlockFiles {
 
     fn index_cache(&self) -> IndexCache {
         lock(&self.open).index_cache()
+    }
+
+    fn page_file_bytes_min(&self) -> Option<usize> {
+        lock(&self.open).has_page_files.then_some(PAGE_FILE_BYTES_MIN)
     }
 
     fn read_bytes_min(&self) -> usize {
@@ -588,6 +594,13 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.index_cache(),
             Self::Disk(files) => files.index_cache(),
+        }
+    }
+
+    fn page_file_bytes_min(&self) -> Option<usize> {
+        match self {
+            Self::Memory(files) => files.page_file_bytes_min(),
+            Self::Disk(files) => files.page_file_bytes_min(),
         }
     }
 

@@ -71,6 +71,11 @@ impl StreamDirs {
         lock(self.cache(0)).index_cache()
     }
 
+    /// Sets whether the checkpoints of all streams may have page files.
+    pub(crate) fn allow_page_files(&self, is_allowed: bool) {
+        self.caches.iter().for_each(|cache| lock(cache).has_page_files = is_allowed);
+    }
+
     fn cache(&self, group: u32) -> &Arc<Mutex<FileCache>> {
         &self.caches[worker_of(group, self.caches.len())]
     }
@@ -206,8 +211,9 @@ impl StreamDirs {
 
     /// Fails if the disk does not return the bytes of a stream's checkpoints.
     pub(crate) fn read_checkpoints(&self, group: u32) -> io::Result<()> {
-        let mut states = self.files(group)?.into_iter().filter(|name| matches!(name, FileName::State(_)));
-        states.try_for_each(|name| fs::read(self.path(group).join(name.to_string())).map(drop))
+        let is_checkpoint = |name: &FileName| matches!(name, FileName::State(_) | FileName::Pages { .. });
+        let mut names = self.files(group)?.into_iter().filter(is_checkpoint);
+        names.try_for_each(|name| fs::read(self.path(group).join(name.to_string())).map(drop))
     }
 
     fn files(&self, group: u32) -> io::Result<Vec<FileName>> {
@@ -256,7 +262,7 @@ impl StreamDirs {
         } else {
             return Ok(BlockFiles::open_missing(current, self.keys.clone(), self.cache(group)));
         };
-        files.remove_partial_blocks().map(|()| files)
+        files.remove_partial_files().map(|()| files)
     }
 
     /// Makes the creation and removal of directories durable.

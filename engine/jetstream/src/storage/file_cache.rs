@@ -35,6 +35,8 @@ pub(crate) struct FileCache {
     background: Arc<Background>,
     indexes: IndexCache,
     failures: Failures,
+    /// Whether the stored format lets checkpoints have page files.
+    pub(super) has_page_files: bool,
 }
 
 impl Default for FileCache {
@@ -49,6 +51,7 @@ impl Default for FileCache {
             background: Arc::default(),
             indexes: IndexCache::new(INDEX_CACHE_BYTES),
             failures: Failures::default(),
+            has_page_files: false,
         }
     }
 }
@@ -57,7 +60,15 @@ impl FileCache {
     /// Returns one of `count` caches that divide this one's capacity, and share its threads and its limit on indexes.
     pub(super) fn part(&self, count: usize, failures: Failures) -> Self {
         let (capacity, background, indexes) = ((self.capacity / count).max(2), self.background(), self.index_cache());
-        Self { files: BTreeMap::new(), capacity, clock: 0, background, indexes, failures }
+        Self {
+            files: BTreeMap::new(),
+            capacity,
+            clock: 0,
+            background,
+            indexes,
+            failures,
+            has_page_files: self.has_page_files,
+        }
     }
 
     /// Returns a unique, increasing ID.

@@ -35,7 +35,7 @@ const STREAM_BYTES: usize = 32;
 pub(crate) type SharedManifest = Arc<Mutex<Manifest>>;
 
 /// What is known of a stream's files.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct StreamRecord {
     position: usize,
     numbers: CheckpointNumbers,
@@ -136,8 +136,8 @@ impl Manifest {
         self.put(0, &seal::<HEADER_BYTES>(&[MANIFEST.bytes, &wal_id, &oldest, &newest, &end.to_le_bytes()]));
     }
 
-    pub(super) fn stream(&self, group: u32) -> (CheckpointNumbers, Option<SeenFiles>) {
-        self.streams.get(&group).map_or(([None; 2], None), |record| (record.numbers, record.seen))
+    pub(super) fn stream(&self, group: u32) -> (CheckpointNumbers, Option<&SeenFiles>) {
+        self.streams.get(&group).map_or(([None; 2], None), |record| (record.numbers, record.seen.as_ref()))
     }
 
     pub(super) fn record_stream(&mut self, group: u32, numbers: CheckpointNumbers, seen: Option<SeenFiles>) {

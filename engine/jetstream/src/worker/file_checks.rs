@@ -166,6 +166,7 @@ impl FileChecks {
             Finding::NoFiles | Finding::Intact => {}
             Finding::Checkpoints(damage) => {
                 report_damage(&self.events, group, &format!("{damage}; writing its checkpoints again"));
+                ctx.replicas.get_mut(group).into_iter().for_each(|replica| replica.stream_mut().suspect_page_files());
                 (0..2).for_each(|_| ctx.checkpoints.checkpoint(ctx.raft, ctx.replicas, group));
             }
             Finding::Directory(damage) => {

@@ -99,6 +99,7 @@ pub(crate) struct StreamWorker {
     file_checks: FileChecks,
     /// The cluster was finalized at a stored format that has payload files.
     has_payload_files: bool,
+    dirs: StreamDirs,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
     /// When `run_maintenance` next retries deferred work.
@@ -167,7 +168,7 @@ impl StreamWorker {
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
             repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
-            snapshots: SnapshotTransfers::new(dirs, Arc::clone(&exchange), clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs.clone(), Arc::clone(&exchange), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
             transfers: LeaderTransfers::new(clock),
             space: DiskSpace::new(clock, Arc::clone(&events)),
@@ -175,6 +176,7 @@ impl StreamWorker {
             checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
             scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
             has_payload_files: false,
+            dirs,
             stamp: Some(stamp),
             retry_due_ns: 0,
             state: State::Running,

@@ -3,7 +3,7 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
-use natsfleet_streams::formats::{Format, PAYLOAD_FILES_FORMAT};
+use natsfleet_streams::formats::{Format, PAGE_FILES_FORMAT, PAYLOAD_FILES_FORMAT};
 use natsfleet_streams::raft::Role;
 
 use crate::exchange::events::unavailable;
@@ -152,6 +152,7 @@ impl StreamWorker {
 
             Operation::SetFormat { version } => {
                 self.has_payload_files = version >= PAYLOAD_FILES_FORMAT;
+                self.dirs.allow_page_files(version >= PAGE_FILES_FORMAT);
                 self.proposer.set_format(Format::for_store(version))
             }
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,

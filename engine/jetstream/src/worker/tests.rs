@@ -7,6 +7,7 @@ mod checkpoints;
 mod consumers;
 mod direct_gets;
 mod long_entries;
+mod page_files;
 mod payload_files;
 mod repairs;
 mod retention;

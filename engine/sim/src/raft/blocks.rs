@@ -5,13 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, IndexCache, Rewrite, StorageError};
+use natsfleet_streams::store::{
+    has_valid_checksum, BlockStorage, CheckpointWrites, FileName, IndexCache, PageFile, Rewrite, StateHeader,
+    StorageError,
+};
 use natsfleet_streams::wal::PayloadFile;
 
 use crate::rng::SimRng;
 
 /// Unit of atomic disk writes.
 const SECTOR: usize = 512;
+/// So small that the few subjects and consumers of a simulation are sometimes in page files, and sometimes not.
+const PAGE_FILE_BYTES_MIN: usize = 32;
 
 #[derive(Debug, Clone, Default)]
 struct File {
@@ -174,26 +179,31 @@ impl FaultyBlocks {
         (files.write_error, files.has_read_errors) = (None, false);
     }
 
-    /// Returns the state files by the number of their checkpoint, without the corrupt ones.
-    fn intact_checkpoints(&self) -> BTreeMap<u64, FileName> {
-        let number = |name: &FileName, file: &File| {
-            let (body, checksum) = file.cached.split_last_chunk().filter(|_| matches!(name, FileName::State(_)))?;
-            (crc32c::crc32c(body).to_le_bytes() == *checksum)
-                .then_some(u64::from_le_bytes(*body.get(8..)?.first_chunk()?))
+    /// Returns the files of each intact checkpoint, by its number.
+    fn intact_checkpoints(&self) -> BTreeMap<u64, Vec<FileName>> {
+        let files = &self.0.borrow().files;
+        let is_intact =
+            |expected: &PageFile| files.get(&expected.name()).is_some_and(|file| expected.matches(&file.cached));
+        let checkpoint = |slot| {
+            let state = files.get(&FileName::State(slot)).filter(|file| has_valid_checksum(&file.cached))?;
+            let header = StateHeader::decode(slot, &state.cached)?;
+            let names = header.page_files.iter().map(PageFile::name).chain([FileName::State(slot)]);
+            header.page_files.iter().all(is_intact).then(|| (header.number, names.collect()))
         };
-        self.0.borrow().files.iter().filter_map(|(name, file)| Some((number(name, file)?, *name))).collect()
+        (0..2).filter_map(checkpoint).collect()
     }
 
-    /// Returns whether both state files are intact.
+    /// Returns whether both checkpoints are intact.
     pub fn has_intact_checkpoints(&self) -> bool {
         self.intact_checkpoints().len() == 2
     }
 
-    /// Corrupts the newer state file. Returns false, and does nothing, unless both are intact.
+    /// Corrupts a file of the newer checkpoint. Returns false, and does nothing, unless both are intact.
     pub fn damage_newer_checkpoint(&self, rng: &mut SimRng) -> bool {
-        let Some(name) = self.intact_checkpoints().into_values().nth(1) else { return false };
-        self.0.borrow_mut().files.entry(name).and_modify(|file| {
-            let at = rng.between(8, file.cached.len() - 1);
+        let Some(names) = self.intact_checkpoints().into_values().nth(1) else { return false };
+        let draw = rng.bits() as usize;
+        self.0.borrow_mut().files.entry(names[draw % names.len()]).and_modify(|file| {
+            let at = 8 + draw / names.len() % (file.cached.len() - 8);
             file.cached[at] ^= 1;
             file.disk = Some(file.cached.clone());
         });
@@ -261,8 +271,9 @@ impl FaultyBlocks {
     /// Corrupts or deletes a random block or index, and says which. Returns `None` if there is none.
     pub fn damage_message_file(&self, rng: &mut SimRng) -> Option<String> {
         let Files { files, deleted, .. } = &mut *self.0.borrow_mut();
-        let written =
-            files.iter().filter(|(name, file)| !matches!(name, FileName::State(_)) && !file.cached.is_empty());
+        let written = files.iter().filter(|(name, file)| {
+            !matches!(name, FileName::State(_) | FileName::Pages { .. }) && !file.cached.is_empty()
+        });
         let name = *written.clone().nth(rng.below(written.count()))?.0;
         if rng.percent(15) {
             files.remove(&name);
@@ -296,6 +307,10 @@ impl FaultyBlocks {
 impl BlockStorage for FaultyBlocks {
     fn block_bytes_max(&self) -> u32 {
         self.0.borrow().block_bytes_max.unwrap_or(u32::MAX)
+    }
+
+    fn page_file_bytes_min(&self) -> Option<usize> {
+        Some(PAGE_FILE_BYTES_MIN)
     }
 
     fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {

@@ -2,10 +2,27 @@
 
 use std::sync::Arc;
 
-/// The content of a checkpoint until another thread joins and writes it.
+/// How long the owner keeps a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PageKind {
+    /// It stays until its content changes.
+    Lasting,
+    /// Pages of this kind are dropped in the order of their creation.
+    Expiring,
+}
+
+/// Consecutive bytes of a checkpoint.
+#[derive(Debug)]
+pub(crate) struct Piece {
+    pub(crate) bytes: Arc<Vec<u8>>,
+    /// `None` unless the piece is a page, which its owner keeps and shares with later checkpoints too.
+    pub(crate) page: Option<PageKind>,
+}
+
+/// The content of a checkpoint until another thread writes it.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    closed: Vec<Arc<Vec<u8>>>,
+    closed: Vec<Piece>,
     open: Vec<u8>,
 }
 
@@ -15,31 +32,49 @@ impl Pieces {
         &mut self.open
     }
 
-    pub(crate) fn share(&mut self, piece: &Arc<Vec<u8>>) {
-        if piece.is_empty() {
-            return;
+    /// Adds a [lasting](PageKind::Lasting) page.
+    pub(crate) fn share(&mut self, page: &Arc<Vec<u8>>) {
+        self.share_as(PageKind::Lasting, page);
+    }
+
+    pub(crate) fn share_as(&mut self, kind: PageKind, page: &Arc<Vec<u8>>) {
+        if !page.is_empty() {
+            self.close();
+            self.closed.push(Piece { bytes: Arc::clone(page), page: Some(kind) });
         }
+    }
+
+    fn close(&mut self) {
         if !self.open.is_empty() {
-            self.closed.push(Arc::new(std::mem::take(&mut self.open)));
+            self.closed.push(Piece { bytes: Arc::new(std::mem::take(&mut self.open)), page: None });
         }
-        self.closed.push(Arc::clone(piece));
     }
 
     pub(crate) fn append(&mut self, other: Self) {
-        other.closed.iter().chain([&Arc::new(other.open)]).for_each(|piece| self.share(piece));
+        self.close();
+        self.closed.extend(other.into_list());
+    }
+
+    pub(crate) fn into_list(mut self) -> Vec<Piece> {
+        self.close();
+        self.closed
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.closed.iter().map(|piece| piece.len()).sum::<usize>() + self.open.len()
+        self.closed.iter().map(|piece| piece.bytes.len()).sum::<usize>() + self.open.len()
     }
 
     /// Returns all bytes, with capacity for `spare` more.
     pub(crate) fn join(self, spare: usize) -> Vec<u8> {
-        let mut joined = Vec::with_capacity(self.bytes() + spare);
-        self.closed.iter().for_each(|piece| joined.extend_from_slice(piece));
-        joined.extend_from_slice(&self.open);
-        joined
+        join(&self.into_list(), spare)
     }
+}
+
+/// Returns the bytes of all pieces, with capacity for `spare` more.
+pub(crate) fn join(pieces: &[Piece], spare: usize) -> Vec<u8> {
+    let mut joined = Vec::with_capacity(pieces.iter().map(|piece| piece.bytes.len()).sum::<usize>() + spare);
+    pieces.iter().for_each(|piece| joined.extend_from_slice(&piece.bytes));
+    joined
 }
 
 impl<T: AsRef<[u8]> + ?Sized> From<&T> for Pieces {

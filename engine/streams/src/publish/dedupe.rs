@@ -14,7 +14,7 @@ use hashbrown::HashTable;
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
 
 use crate::encoding::binary::{push_string, Reader};
-use crate::encoding::pieces::Pieces;
+use crate::encoding::pieces::{PageKind, Pieces};
 
 const PAGE_BYTES: usize = 64 << 10;
 /// The time, the sequence and the length that precede an ID.
@@ -254,7 +254,7 @@ impl Dedupe {
             match at {
                 0 => out.open().extend_from_slice(&page.bytes[self.pages.start..]),
                 _ if at + 1 == self.pages.list.len() => out.open().extend_from_slice(&page.bytes),
-                _ => out.share(&page.bytes),
+                _ => out.share_as(PageKind::Expiring, &page.bytes),
             }
         }
     }

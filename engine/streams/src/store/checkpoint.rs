@@ -4,7 +4,9 @@
 //! a separate index file, written once. Two state files are written alternately. The older one is used if the newer is
 //! corrupt, so the Raft log keeps all entries after the older one.
 //!
-//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][summaries, if any][u32 checksum]`
+//! A checkpoint's image is in its [state file](super::state_file), apart from what is in [page files](super::page_files):
+//!
+//! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][summaries, if any]`
 //!
 //! The summaries hold what is otherwise computed from all indexes, so that a large store opens without reading them.
 
@@ -13,7 +15,9 @@ use std::collections::BTreeMap;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::index_file::{push_u32s, to_u32s};
 use super::live_slots::LiveSlots;
+use super::page_files::PageFiles;
 use super::segment::{Columns, Segment, SparseSlots, SLOTS_MAX, SLOT_BYTES};
+use super::state_file::{read_image, read_state_file, version_error, Image, ReadError};
 use super::subjects::Subjects;
 use super::summary::SubjectSummary;
 use super::{Store, StoreOptions, Totals};
@@ -52,23 +56,17 @@ impl<B: BlockStorage> Store<B> {
         if files.is_empty() {
             return Ok((Self::empty(blocks, options), opened));
         }
-        let mut images: Vec<(u64, Vec<u8>)> = Vec::new();
-        for &(name, length) in files.iter().filter(|(name, _)| matches!(name, FileName::State(_))) {
-            match read_state_file(&blocks, name, length)? {
-                Some(image) => images.push(image),
-                None => opened.warnings.push(format!("{name} is corrupt")),
-            }
-        }
-        images.sort_unstable_by_key(|(number, _)| *number);
-        let (number, image) = images.pop().ok_or_else(|| corrupt("found message blocks but no intact state file"))?;
+        let newest = read_newest_image(&blocks, &files, &mut opened.warnings)?;
+        let image = newest.ok_or_else(|| corrupt("found message blocks but no intact state file"))?;
         let mut store = Self::empty(blocks, options);
-        store.checkpoints = number + 1;
+        store.checkpoints = image.number + 1;
+        store.page_files = [0, 1].map(|slot| PageFiles::new(slot, &files));
         let compressed =
             files
                 .iter()
                 .filter_map(|(name, _)| if let FileName::Compressed(block) = name { Some(*block) } else { None });
         store.compressed = compressed.collect();
-        let mut rest = Reader(&image);
+        let mut rest = Reader(&image.body);
         store.restore(&mut rest, &mut opened.warnings).ok_or_else(|| corrupt("the state file is malformed"))?;
         opened.extra = Some(rest.string().ok_or_else(|| corrupt("the state file is truncated"))?.to_vec());
         store.lost.restore(&mut rest).ok_or_else(|| corrupt("the state file is truncated"))?;
@@ -87,8 +85,8 @@ impl<B: BlockStorage> Store<B> {
         Ok((store, opened))
     }
 
-    /// Returns the next state file up to its checksum. It includes the caller's `extra`.
-    pub(super) fn encode_state(&mut self, extra: Pieces) -> Pieces {
+    /// Returns the image of the next checkpoint. It includes the caller's `extra`.
+    pub(super) fn encode_image(&mut self, extra: Pieces) -> Pieces {
         let mut image = Pieces::from(MAGIC);
         image.open().extend_from_slice(&self.checkpoints.to_le_bytes());
         let entry_bytes = self.save(&mut image);
@@ -207,7 +205,7 @@ impl<B: BlockStorage> Store<B> {
                 FileName::Block(block) if self.compressed.contains(&block) => (block, false),
                 FileName::Block(block) | FileName::Compressed(block) => (block, has_file.contains_key(&block)),
                 FileName::Index(block) => (block, has_file.get(&block) == Some(&true)),
-                FileName::State(_) => continue,
+                FileName::State(_) | FileName::Pages { .. } => continue,
             };
             self.next_block = self.next_block.max(block + 1);
             if !needed {
@@ -264,7 +262,11 @@ pub fn check_versions<B: BlockStorage>(blocks: &B) -> Result<(), StorageError> {
     for &(name, length) in files.iter().filter(|(name, _)| matches!(name, FileName::State(_))).chain(newest) {
         let mut prefix = [0; MAGIC.len()];
         match (name, blocks.salvage(name, 0, &mut prefix)) {
-            (FileName::State(_), Ok(())) if prefix != *MAGIC => drop(read_state_file(blocks, name, length)?),
+            (FileName::State(_), Ok(())) if prefix != *MAGIC && prefix != *formats::PAGED_STATE.bytes => {
+                if let Err(ReadError::Unavailable(error)) = read_state_file(blocks, name, length) {
+                    return Err(error);
+                }
+            }
             (FileName::Block(_), Ok(())) => {
                 formats::BLOCK.check(&prefix, || false).map_err(|reason| version_error(name, &reason))?
             }
@@ -274,28 +276,21 @@ pub fn check_versions<B: BlockStorage>(blocks: &B) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn version_error(name: FileName, reason: &str) -> StorageError {
-    StorageError::Unavailable(format!("{name} {reason}"))
-}
-
-/// Returns a state file's checkpoint number and body, or `None` if it is corrupt.
-fn read_state_file<B: BlockStorage>(
+/// Reads both checkpoints, and returns the newer of those that are intact.
+fn read_newest_image<B: BlockStorage>(
     blocks: &B,
-    name: FileName,
-    length: u64,
-) -> Result<Option<(u64, Vec<u8>)>, StorageError> {
-    let mut bytes = vec![0; length as usize];
-    match blocks.read(name, 0, &mut bytes) {
-        Err(error @ StorageError::Unavailable(_)) => return Err(error),
-        Err(_) => return Ok(None),
-        Ok(()) => {}
+    files: &[(FileName, u64)],
+    warnings: &mut Vec<String>,
+) -> Result<Option<Image>, StorageError> {
+    let (lengths, mut images) = (files.iter().copied().collect(), Vec::new());
+    for &(name, _) in files {
+        let FileName::State(slot) = name else { continue };
+        match read_image(blocks, slot, &lengths) {
+            Ok(image) => images.push(image),
+            Err(ReadError::Corrupt(file)) => warnings.push(format!("{file} is corrupt")),
+            Err(ReadError::Missing(file)) => warnings.push(format!("{file} is missing")),
+            Err(ReadError::Unavailable(error)) => return Err(error),
+        }
     }
-    let Some((body, checksum)) = bytes.split_last_chunk() else { return Ok(None) };
-    let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
-    formats::STATE.check(body, || is_intact).map_err(|reason| version_error(name, &reason))?;
-    let number = body.strip_prefix(MAGIC).filter(|_| is_intact).and_then(|rest| Reader(rest).u64());
-    let Some(number) = number else { return Ok(None) };
-    bytes.truncate(body.len());
-    bytes.drain(..MAGIC.len() + 8);
-    Ok(Some((number, bytes)))
+    Ok(images.into_iter().max_by_key(|image| image.number))
 }

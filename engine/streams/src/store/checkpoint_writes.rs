@@ -4,9 +4,10 @@
 //! outcome. The store stays in use meanwhile, but has only one checkpoint in progress.
 
 use super::files::{BlockStorage, FileName, StorageError};
+use super::page_files::{PageFiles, Reuse};
 use super::segment::Segment;
-use super::{index_file, Store};
-use crate::encoding::pieces::Pieces;
+use super::{index_file, state_file, Store};
+use crate::encoding::pieces::{Piece, Pieces};
 
 /// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
 #[derive(Debug)]
@@ -14,34 +15,44 @@ pub struct CheckpointWrites {
     indexes: Vec<(u64, Vec<u8>)>,
     /// The blocks to fsync.
     blocks: Vec<u64>,
-    state: FileName,
-    /// The state file without its checksum.
-    image: Pieces,
+    number: u64,
+    image: Vec<Piece>,
+    page_files: PageFiles,
+    reuse: Reuse,
+    /// `None` if no page file may be written.
+    page_file_bytes_min: Option<usize>,
+    /// The page file that has failed its verification.
+    unreadable: Option<FileName>,
     last_seq: u64,
     /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
     obsolete: Vec<(FileName, u64)>,
     removed: Vec<FileName>,
-    /// Why a file is still in `obsolete`.
+    /// Why a file could not be deleted.
     removal_error: Option<String>,
     result: Result<(), StorageError>,
 }
 
 impl CheckpointWrites {
-    /// Returns the files that are replaced or removed.
+    /// Returns the files that may be replaced or removed.
     pub fn superseded_files(&self) -> impl Iterator<Item = FileName> + '_ {
         let indexes = self.indexes.iter().map(|(block, _)| FileName::Index(*block));
-        indexes.chain([self.state]).chain(self.obsolete.iter().map(|(name, _)| *name))
+        let obsolete = self.obsolete.iter().map(|(name, _)| *name);
+        indexes.chain([self.state()]).chain(obsolete).chain(self.page_files.names())
+    }
+
+    fn state(&self) -> FileName {
+        FileName::State(self.page_files.slot())
     }
 
     /// Performs the operations and records how far they got.
     pub fn perform(&mut self, files: &mut impl BlockStorage) {
         self.result = self.write(files);
         if self.result.is_ok() {
+            self.remove_retired_page_files(files);
             self.obsolete.retain(|&(name, _)| {
-                let removed = files.remove(name).map(|()| self.removed.push(name));
-                removed
-                    .map_err(|error| self.removal_error = Some(format!("{name} cannot be deleted: {error}")))
-                    .is_err()
+                let is_removed = remove(files, name, &mut self.removal_error);
+                self.removed.extend(is_removed.then_some(name));
+                !is_removed
             });
         }
     }
@@ -56,9 +67,44 @@ impl CheckpointWrites {
             files.sync(FileName::Block(block))?;
             self.blocks.pop();
         }
-        let mut image = std::mem::take(&mut self.image).join(size_of::<u32>());
-        image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
-        files.replace(self.state, &image)
+        let image = std::mem::take(&mut self.image);
+        self.page_files.retire_unused(&image, self.reuse);
+        self.verify_page_file(files);
+        match self.write_page_files(files, &image).and_then(|()| self.write_state(files, &image)) {
+            // As when a state file is overwritten in place, the other checkpoint stays valid meanwhile.
+            Err(StorageError::Full) if self.page_files.has_retired() => {
+                self.remove_retired_page_files(files);
+                self.write_state(files, &image)
+            }
+            written => written,
+        }
+    }
+
+    /// A page file can stay for long and is otherwise read only at a restart, when its pages are no longer in memory.
+    fn verify_page_file(&mut self, files: &impl BlockStorage) {
+        let due = self.page_file_bytes_min.and_then(|bytes| self.page_files.next_to_verify(bytes));
+        if let Some(file) = due.filter(|file| file.read(files).is_err()) {
+            self.page_files.retire(|written| written.file == file);
+            self.unreadable = Some(file.name());
+        }
+    }
+
+    fn write_page_files(&mut self, files: &mut impl BlockStorage, image: &[Piece]) -> Result<(), StorageError> {
+        let Some(bytes_min) = self.page_file_bytes_min else { return Ok(()) };
+        for pages in self.page_files.plan(image, bytes_min) {
+            let (written, bytes) = self.page_files.encode_file(&pages);
+            files.replace(written.file.name(), &bytes)?;
+            self.page_files.add(written);
+        }
+        Ok(())
+    }
+
+    fn write_state(&self, files: &mut impl BlockStorage, image: &[Piece]) -> Result<(), StorageError> {
+        files.replace(self.state(), &self.page_files.encode_state(self.number, image))
+    }
+
+    fn remove_retired_page_files(&mut self, files: &mut impl BlockStorage) {
+        self.page_files.forget_retired(|name| remove(files, name, &mut self.removal_error));
     }
 
     /// Returns the block whose fsync failed.
@@ -67,21 +113,42 @@ impl CheckpointWrites {
     }
 }
 
+/// Returns whether the file is gone. If it is not, `error` says why.
+fn remove(files: &mut impl BlockStorage, name: FileName, error: &mut Option<String>) -> bool {
+    files.remove(name).map_err(|cause| *error = Some(format!("{name} cannot be deleted: {cause}"))).is_ok()
+}
+
 impl<B: BlockStorage> Store<B> {
     /// Writes a checkpoint that includes the caller's `extra`, replacing the older of the two.
     pub fn checkpoint(&mut self, extra: impl Into<Pieces>) -> Result<(), StorageError> {
         match self.options.in_memory {
             true => Ok(()),
-            false => self.write_checkpoint(extra.into()),
+            false => self.write_checkpoint(extra.into(), |_| ()),
         }
     }
 
-    pub(super) fn write_checkpoint(&mut self, extra: Pieces) -> Result<(), StorageError> {
+    /// Writes a checkpoint, and returns a state file for it that needs no page files.
+    pub(super) fn checkpoint_for_export(&mut self, extra: Pieces) -> Result<Vec<u8>, StorageError> {
+        self.write_checkpoint(extra, state_file::encode_whole)
+    }
+
+    fn write_checkpoint<T>(&mut self, extra: Pieces, read: impl FnOnce(&[Piece]) -> T) -> Result<T, StorageError> {
         // A rewrite holds up secure deletes. If it has failed, the next one repeats it.
         self.finish_rewrite(true);
         let mut writes = self.prepare_checkpoint(extra)?;
+        let from_image = read(&writes.image);
         writes.perform(&mut self.blocks);
-        self.complete_checkpoint(writes)
+        self.complete_checkpoint(writes).map(|()| from_image)
+    }
+
+    /// Makes the next two checkpoints write all pages again, because a page file may be damaged.
+    pub fn suspect_page_files(&mut self) {
+        self.suspects_page_files = [true; 2];
+    }
+
+    /// Returns how many bytes of new pages are worth a page file, or `None` if the store writes no page files.
+    pub(crate) fn page_file_bytes_min(&self) -> Option<usize> {
+        self.blocks.page_file_bytes_min().filter(|_| !self.options.in_memory)
     }
 
     /// Like [`Store::checkpoint`], but returns `None` if the storage continues in the background. The result then comes
@@ -144,7 +211,12 @@ impl<B: BlockStorage> Store<B> {
             // Cancel the pending deletion of a same-named index left by a crash.
             self.obsolete.retain(|(name, _)| *name != FileName::Index(segment.block));
         }
-        let (state, image) = (FileName::State((self.checkpoints % 2) as u8), self.encode_state(extra));
+        let (number, image) = (self.checkpoints, self.encode_image(extra).into_list());
+        let (slot, page_file_bytes_min) = ((number % 2) as usize, self.page_file_bytes_min());
+        if std::mem::take(&mut self.suspects_page_files[slot]) || page_file_bytes_min.is_none() {
+            self.page_files[slot].retire(|_| true);
+        }
+        let reuse = if self.is_erasing() { Reuse::FullyLive } else { Reuse::HalfLive };
         self.checkpoints += 1;
         self.obsolete.extend(self.rewrites.superseded.drain(..).map(|name| (name, 0)));
         let files = std::mem::take(&mut self.obsolete).into_iter();
@@ -158,8 +230,12 @@ impl<B: BlockStorage> Store<B> {
         Ok(CheckpointWrites {
             indexes,
             blocks,
-            state,
+            number,
             image,
+            page_files: std::mem::take(&mut self.page_files[slot]),
+            reuse,
+            page_file_bytes_min,
+            unreadable: None,
             last_seq,
             obsolete,
             removed,
@@ -177,6 +253,12 @@ impl<B: BlockStorage> Store<B> {
             self.mark_broken(block, "missing");
         }
         self.dirty.extend(writes.blocks);
+        let slot = usize::from(writes.page_files.slot());
+        self.page_files[slot] = writes.page_files;
+        writes
+            .unreadable
+            .into_iter()
+            .for_each(|name| self.report(format!("{name} cannot be read, and is written again")));
         self.rewrites.syncing.clear();
         self.obsolete.extend(writes.obsolete);
         for (block, _) in writes.indexes {

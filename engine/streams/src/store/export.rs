@@ -16,7 +16,7 @@ use crate::encoding::pieces::Pieces;
 /// An export in progress.
 #[derive(Debug)]
 pub struct Export {
-    /// A copy of the state file, which later checkpoints overwrite.
+    /// The state file. It holds the whole checkpoint, so no page file is sent.
     state: Vec<u8>,
     files: Vec<(FileName, u64)>,
     offset: u64,
@@ -36,13 +36,10 @@ impl Export {
 impl<B: BlockStorage> Store<B> {
     /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
     pub fn export(&mut self, extra: impl Into<Pieces>) -> Result<Export, StorageError> {
-        self.write_checkpoint(extra.into())?;
+        let bytes = self.checkpoint_for_export(extra.into())?;
         let state = FileName::State(((self.checkpoints - 1) % 2) as u8);
-        let length = self.blocks.list()?.into_iter().find(|(name, _)| *name == state).map_or(0, |(_, length)| length);
-        let mut bytes = vec![0; length as usize];
-        self.blocks.read(state, 0, &mut bytes)?;
         // Files are sent in reverse order. The state file goes last, so an incomplete import cannot be opened.
-        let mut files = vec![(state, length)];
+        let mut files = vec![(state, bytes.len() as u64)];
         for segment in &self.segments {
             files.push((FileName::Block(segment.block), u64::from(segment.end)));
             if segment.has_file() {
@@ -78,6 +75,9 @@ impl<B: BlockStorage> Store<B> {
                 FileName::Block(number) | FileName::Compressed(number) => (0, number),
                 FileName::Index(number) => (1, number),
                 FileName::State(number) => (2, u64::from(number)),
+                FileName::Pages { .. } => {
+                    return Err(StorageError::Failed(format!("{name} is not part of a snapshot")))
+                }
             };
             let mut chunk = vec![kind];
             chunk.extend_from_slice(&number.to_le_bytes());

@@ -18,6 +18,13 @@ pub enum FileName {
     Index(u64),
     /// A checkpoint. Two state files are written alternately.
     State(u8),
+    /// Pages that the checkpoints in one state file have in common. Never changed once it is written.
+    Pages {
+        /// The number of that state file.
+        slot: u8,
+        /// Distinguishes the page files of one slot.
+        number: u64,
+    },
 }
 
 impl fmt::Display for FileName {
@@ -27,6 +34,7 @@ impl fmt::Display for FileName {
             Self::Compressed(number) => write!(f, "{number}.s2"),
             Self::Index(number) => write!(f, "{number}.idx"),
             Self::State(number) => write!(f, "state.{number}"),
+            Self::Pages { slot, number } => write!(f, "{slot}-{number}.pages"),
         }
     }
 }
@@ -42,6 +50,9 @@ impl FileName {
         }
         if let Some(number) = text.strip_suffix(".idx") {
             return number.parse().ok().map(Self::Index);
+        }
+        if let Some((slot, number)) = text.strip_suffix(".pages").and_then(|stem| stem.split_once('-')) {
+            return Some(Self::Pages { slot: slot.parse().ok()?, number: number.parse().ok()? });
         }
         text.strip_prefix("state.")?.parse().ok().map(Self::State)
     }
@@ -87,6 +98,11 @@ pub trait BlockStorage {
     /// Returns a limit on the size of blocks, with which a simulation fills many of them in a short run.
     fn block_bytes_max(&self) -> u32 {
         u32::MAX
+    }
+    /// Returns how many bytes of new pages are worth a page file, or `None` if the stored format has no page files.
+    /// Unit tests write them for very few bytes.
+    fn page_file_bytes_min(&self) -> Option<usize> {
+        cfg!(test).then_some(16)
     }
     /// Fills `buffer` from `offset`.
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError>;
@@ -234,10 +250,11 @@ mod tests {
             FileName::Compressed(3),
             FileName::Index(7),
             FileName::State(1),
+            FileName::Pages { slot: 1, number: 12 },
         ] {
             assert_eq!(FileName::parse(&name.to_string()), Some(name));
         }
-        for other in ["", "x.blk", "1.bl", "state.300", "state"] {
+        for other in ["", "x.blk", "1.bl", "state.300", "state", "1.pages", "0-x.pages"] {
             assert_eq!(FileName::parse(other), None, "{other}");
         }
     }

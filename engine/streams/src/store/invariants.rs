@@ -98,7 +98,7 @@ impl<B: BlockStorage> Store<B> {
                 blocks.contains(&block) && name == self.file_of(block)
             }
             FileName::Index(block) => self.segments.iter().any(|segment| segment.block == block && segment.has_file()),
-            FileName::State(_) => true,
+            FileName::State(_) | FileName::Pages { .. } => true,
         };
         require(!self.obsolete.iter().any(|&(name, _)| is_needed(name)), "no file in use awaits deletion")?;
         let is_last = self.segments.back().is_some_and(|last| last.block == self.tail.block && !last.has_file());

@@ -29,6 +29,7 @@ mod live_slots;
 mod loading;
 mod long_lookups;
 mod lookup;
+mod page_files;
 mod planned;
 mod prefetch;
 mod read;
@@ -40,6 +41,7 @@ mod search;
 mod segment;
 mod selection;
 mod seq_set;
+mod state_file;
 mod subject_names;
 mod subject_order;
 mod subjects;
@@ -68,6 +70,7 @@ pub use record::Message;
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
 pub use rewrite::Rewrite;
 pub use seq_set::SeqSet;
+pub use state_file::{has_valid_checksum, PageFile, StateHeader};
 pub use subjects::{Subject, SubjectId};
 pub(crate) use work::MESSAGE_WORK;
 pub use work::{Step, Unfinished, STEP_WORK};
@@ -76,6 +79,7 @@ use cache::ReadCache;
 use damage::Damage;
 use erasure::Erasures;
 use loading::Loading;
+use page_files::PageFiles;
 use planned::PlannedBlock;
 use read::SingleReads;
 use rewrite::Rewrites;
@@ -177,6 +181,10 @@ pub struct Store<B: BlockStorage> {
     dirty: Vec<u64>,
     sync_failed: Vec<u64>,
     checkpoints: u64,
+    /// The page files of each state file. A checkpoint in progress has those of its own.
+    page_files: [PageFiles; 2],
+    /// Whether the page files of each state file may be damaged, so that its next checkpoint must replace them.
+    suspects_page_files: [bool; 2],
     /// The last sequence in the newest durable checkpoint.
     checkpointed_seq: u64,
     /// The size of the full blocks' entries and of the summaries in the newest checkpoint.
@@ -229,6 +237,8 @@ impl<B: BlockStorage> Store<B> {
             dirty: Vec::new(),
             sync_failed: Vec::new(),
             checkpoints: 0,
+            page_files: [0, 1].map(|slot| PageFiles::new(slot, &[])),
+            suspects_page_files: [false; 2],
             checkpointed_seq: 0,
             is_checkpointing: false,
             exports: 0,

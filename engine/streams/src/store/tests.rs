@@ -3,6 +3,7 @@
 mod background;
 mod eviction;
 mod many_subjects;
+mod page_files;
 mod rewrites;
 
 use std::cell::Cell;

@@ -207,9 +207,15 @@ impl<B: BlockStorage> Stream<B> {
             + self.message_id_bytes()
     }
 
-    /// Returns the bytes that the message IDs take in each checkpoint.
+    /// Returns the bytes of message IDs that each checkpoint may write again. The others are in page files.
     pub fn message_id_bytes(&self) -> u64 {
-        self.ingest.window_bytes()
+        let inline_bytes_max = self.contents.store().page_file_bytes_min().map_or(u64::MAX, |bytes| bytes as u64);
+        self.ingest.window_bytes().min(inline_bytes_max)
+    }
+
+    /// See [`Store::suspect_page_files`].
+    pub fn suspect_page_files(&mut self) {
+        self.contents.store_mut().suspect_page_files();
     }
 
     /// The order of the sections is part of the checkpoint format.

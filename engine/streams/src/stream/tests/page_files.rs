@@ -1,0 +1,32 @@
+//! Message IDs in page files.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::store::FileName;
+
+fn publish_id(harness: &mut Harness, id: usize) -> String {
+    harness.publish_with("a.b", &[&format!("Nats-Msg-Id: {id:01000}")], "")
+}
+
+#[test]
+fn checkpoints_write_only_the_new_message_ids() {
+    let mut harness = Harness::new(json!({"max_msgs": 1}));
+    for round in 0..8 {
+        (round * 200..(round + 1) * 200).for_each(|id| _ = publish_id(&mut harness, id));
+        (0..2).for_each(|_| _ = harness.stream.checkpoint().unwrap());
+        assert!(harness.stream.checkpoint_bytes() < 200_000);
+    }
+    // Each round has added one file for each state file, and no file has been written again.
+    let blocks = harness.stream.into_blocks();
+    let lengths: BTreeMap<FileName, u64> = blocks.list().unwrap().into_iter().collect();
+    for slot in 0..2 {
+        assert!((0..8).all(|number| lengths[&FileName::Pages { slot, number }] < 300_000));
+        assert!(lengths[&FileName::State(slot)] < 140_000);
+    }
+    harness.stream = Stream::open(setup(), config(json!({})), blocks).unwrap().0;
+    harness.stream.set_leader(true, harness.now_ns, &mut harness.out);
+    for id in (0..1600).step_by(50) {
+        assert_eq!(publish_id(&mut harness, id), format!(r#"{{"stream":"S","seq":{},"duplicate": true}}"#, id + 1));
+    }
+}
