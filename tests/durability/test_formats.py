@@ -11,6 +11,7 @@ from services.shared.telemetry.release import STORE_FORMAT_MAX
 from tests.conformance.jetstream.test_snapshots import restore, take_snapshot
 from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.format_5_state import check_order
+from tests.durability.format_6_state import check_message_ids
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -42,11 +43,14 @@ async def test_store_opens(fleet, version, name):
             await check(js, place)
         for place in PLACES if version >= 5 else ():
             await check_order(js, place)
+        if version >= 6:
+            await check_message_ids(js)
         if version >= 4 and not jetstream:
             await js.create_consumer("LARGE", "reader")
             await js.pull("LARGE", "reader", len(LARGE_PAYLOADS))
             assert [(await js.next_delivery()).payload for _ in LARGE_PAYLOADS] == LARGE_PAYLOADS
     assert "quarantine" not in fleet.logs() and "failed authentication" not in fleet.logs()
+    assert ".pages" not in fleet.logs()
 
 
 @pytest.mark.parametrize("name", ["plain", "cluster"])

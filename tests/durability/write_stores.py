@@ -12,6 +12,7 @@ import trio
 
 from tests.durability.format_2_state import write_state
 from tests.durability.format_5_state import write_order
+from tests.durability.format_6_state import write_message_ids
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -50,7 +51,10 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "CHECKPOINT", count)
         if version >= 5:
             await write_order(js, "CHECKPOINT", count)
+        if version >= 6:
+            await write_message_ids(js, count)
     cluster.stop(*cluster.names)
+    assert version < 6 or any(fleet.folder.rglob("*.pages"))
     await cluster.start(jetstream=jetstream).check_serving()
     async with cluster.client() as js:
         await js.pull("ORDERS", "worker")
