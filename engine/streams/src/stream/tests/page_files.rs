@@ -22,7 +22,8 @@ fn checkpoints_write_only_the_new_message_ids() {
     let lengths: BTreeMap<FileName, u64> = blocks.list().unwrap().into_iter().collect();
     for slot in 0..2 {
         assert!((0..8).all(|number| lengths[&FileName::Pages { slot, number }] < 300_000));
-        assert!(lengths[&FileName::State(slot)] < 140_000);
+        // It has the first and the last page of IDs, and the index of the active block.
+        assert!(lengths[&FileName::State(slot)] < 2 * (64 << 10) + 1600 * 8 + 4000);
     }
     harness.stream = Stream::open(setup(), config(json!({})), blocks).unwrap().0;
     harness.stream.set_leader(true, harness.now_ns, &mut harness.out);
