@@ -14,7 +14,7 @@ use crate::storage::wal::{Raft, WalSize};
 const MIB: u64 = 1 << 20;
 /// Per-stream overhead used in WAL sizing, because each eviction costs the stream a checkpoint.
 const STREAM_BYTES: u64 = 64 << 10;
-/// The same for each byte of message IDs in a state file. An eviction writes them twice, so it must be rare if there are many.
+/// The same for each byte of message IDs in a state file. An eviction writes them twice, so many must make it rare.
 const MESSAGE_ID_MULTIPLE: u64 = 16;
 /// Measurement interval while the thread is awake or a failure lasts.
 const MEASURE_NS: u64 = 100_000_000;

@@ -4,7 +4,7 @@
 //! a separate index file, written once. Two state files are written alternately. The older one is used if the newer is
 //! corrupt, so the Raft log keeps all entries after the older one.
 //!
-//! A checkpoint's image is in its [state file](super::state_file), apart from what is in [page files](super::page_files):
+//! The image of a checkpoint is in its [state file](super::state_file) and [page files](super::page_files):
 //!
 //! `[magic][u64 number][store][extra][lost messages, if any][erasures, if any][summaries, if any]`
 //!
