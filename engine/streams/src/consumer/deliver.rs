@@ -8,7 +8,7 @@ use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
 use crate::api::Address;
 use crate::api::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable};
+use crate::store::{BlockStorage, Step, Store, Tally, Unfinished, Unreadable, MESSAGE_WORK};
 
 /// Result of looking for the next message.
 enum Next {
@@ -18,7 +18,7 @@ enum Next {
     Exhausted(u64),
     /// Blocked by `max_ack_pending`, or by waiting dead letters.
     MaxAckPending,
-    /// A long count or search has done one step.
+    /// A long count, or a search for a message or for expired timers, has done one step.
     Unfinished,
     /// The consumer is ordered by key, and has found no message with a free one.
     NoFreeKey(NoMessage),
@@ -89,9 +89,8 @@ impl Consumer {
                 return false;
             }
             Next::Exhausted(seq) => {
-                if let Some(entry) = self.position.pending.get_mut(seq) {
-                    entry.queued = false;
-                }
+                self.position.pending.update(seq, |entry| entry.queued = false);
+                ctx.store.add_work(MESSAGE_WORK);
                 self.requeue(seq, ctx.out);
                 return true;
             }
@@ -151,6 +150,13 @@ impl Consumer {
                 };
             }
             self.leader.redeliveries.pop_front();
+            ctx.store.add_work(1);
+            if ctx.store.has_done(ctx.step) {
+                return Next::Unfinished;
+            }
+        }
+        if self.leader.is_expiring {
+            return Next::Unfinished;
         }
         if self.is_at_max_ack_pending() || self.has_dead_letter_backlog() {
             return Next::MaxAckPending;
@@ -168,7 +174,7 @@ impl Consumer {
     }
 
     /// Returns false for an entry of the redelivery queue that was since acknowledged, delayed or removed.
-    pub(super) fn awaits_redelivery<B: BlockStorage>(&self, seq: u64, store: &Store<B>) -> bool {
+    fn awaits_redelivery<B: BlockStorage>(&self, seq: u64, store: &Store<B>) -> bool {
         match self.position.policy {
             AckPolicy::None => store.contains(seq),
             _ => self.position.pending.get(seq).is_some_and(|entry| entry.queued && !entry.ack_proposed),

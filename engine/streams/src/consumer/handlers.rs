@@ -4,7 +4,7 @@ use natsfleet_core::subjects::permissions::ReadScope;
 
 use super::ack::{AckKind, AckSubject};
 use super::dead_letter::{Cause, DeadLetterGate};
-use super::pending::{PendingEntry, PARKED};
+use super::pending::{PendingEntry, RemovedSeqs};
 use super::pull::{PullRequest, NEVER};
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, LeaderState};
@@ -14,7 +14,7 @@ use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::fields;
 use crate::entry::{push_record, InboundMessage, RecordKind};
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Store};
 
 /// How long a push consumer pauses after a delivery had no subscriber, so that the interest update can arrive.
 const NO_INTEREST_BACKOFF_NS: i64 = 50_000_000;
@@ -50,19 +50,22 @@ impl<'a> AckRecord<'a> {
 }
 
 impl Consumer {
-    /// Applies a committed ack record. Calls `released` for each message that it acknowledges.
-    pub(crate) fn apply_ack(&mut self, record: &AckRecord<'_>, time_ns: i64, released: impl FnMut(u64)) {
+    /// Applies a committed ack record. Of many messages that it acknowledges, it returns the first ones. It calls
+    /// `released` for each other one.
+    pub(crate) fn apply_ack(&mut self, record: &AckRecord<'_>, time_ns: i64, released: impl FnMut(u64)) -> RemovedSeqs {
+        let mut removed = RemovedSeqs::default();
         if record.generation != self.position.generation {
-            return;
+            return removed;
         }
         match record.outcome {
             AckOutcome::Acked => {
                 self.leader.acked_ns = time_ns;
-                self.position.acknowledge(record.seq, record.consumer_seq, released);
+                removed = self.position.acknowledge(record.seq, record.consumer_seq, released);
             }
             AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
         }
         self.release_key(record.seq);
+        removed
     }
 
     /// Proposes an ack record, after any unrecorded deliveries.
@@ -113,10 +116,9 @@ impl Consumer {
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
-        if request.no_wait && !self.is_counting(ctx.store, ctx.step) {
+        if request.no_wait && !self.leader.is_expiring && !self.is_counting(ctx.store, ctx.step) {
             let requested = self.leader.waiting.messages_requested();
-            let redeliveries = self.leader.redeliveries.iter().filter(|&&seq| self.awaits_redelivery(seq, ctx.store));
-            let available = redeliveries.take(requested.max(1) as usize).count() as u64 + self.num_pending(ctx.store);
+            let available = self.count_redeliveries(requested.max(1), ctx.store) + self.num_pending(ctx.store);
             if available == 0 && request.expires_ns == NEVER {
                 return status::send(ctx.out, account, inbox, "404 No Messages", None);
             }
@@ -138,6 +140,16 @@ impl Consumer {
         request.is_held = self.leader.holds.covers(inbox);
         request.number = self.leader.requests;
         self.leader.waiting.list.push_back(request);
+    }
+
+    /// Counts the messages that wait for redelivery. It may stop at `enough`.
+    fn count_redeliveries<B: BlockStorage>(&self, enough: u64, store: &Store<B>) -> u64 {
+        let queue = &self.leader.redeliveries;
+        match self.position.policy {
+            _ if queue.is_empty() => 0,
+            AckPolicy::None => queue.iter().filter(|&&seq| store.contains(seq)).take(enough as usize).count() as u64,
+            _ => self.position.pending.count_queued() as u64,
+        }
     }
 
     /// Returns false if the scope allows none of the subjects that the consumer selects.
@@ -189,7 +201,7 @@ impl Consumer {
     fn is_for_lost_message(&self, ack: &AckSubject<'_>) -> bool {
         let pending = &self.position.pending;
         let covered = pending.get(ack.seq).or_else(|| match self.config.ack_policy {
-            AckPolicy::All => pending.iter().take_while(|entry| entry.seq < ack.seq).last(),
+            AckPolicy::All => pending.last_before(ack.seq),
             _ => None,
         });
         covered.is_some_and(|entry| (1..entry.time_ns).contains(&ack.time_ns))
@@ -238,8 +250,7 @@ impl Consumer {
             return;
         }
         let explicit = self.config.ack_policy == AckPolicy::Explicit;
-        let entry = self.position.pending.mark_ack_proposed(ack.seq);
-        let is_pending = entry.is_some() || self.position.pending.get(ack.seq).is_some();
+        let is_pending = self.position.pending.mark_ack_proposed(ack.seq);
         let changes_state = is_pending
             || self.position.exhausted.contains(&ack.seq)
             || (!explicit && ack.seq > self.position.ack_floor.stream);
@@ -251,11 +262,7 @@ impl Consumer {
             return confirm_ack(reply, ctx);
         }
         if !explicit {
-            let before: Vec<u64> =
-                self.position.pending.iter().take_while(|entry| entry.seq < ack.seq).map(|entry| entry.seq).collect();
-            for seq in before {
-                self.position.pending.mark_ack_proposed(seq);
-            }
+            self.position.pending.mark_acks_proposed_before(ack.seq);
         }
         self.propose_ack(AckOutcome::Acked, (ack.seq, ack.consumer_seq), reply, ctx.out);
     }
@@ -292,20 +299,17 @@ impl Consumer {
 
     /// Queues a message for redelivery. `max_deliver` is checked when there is a receiver.
     pub(super) fn queue_redelivery(&mut self, seq: u64) {
-        if let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed && !entry.queued) {
-            (entry.queued, entry.due_ns) = (true, PARKED);
+        if self.position.pending.update(seq, PendingEntry::mark_queued) == Some(true) {
             self.leader.redeliveries.push_back(seq);
         }
     }
 
     /// Queues a message for redelivery, unless it has reached `max_deliver`.
     pub(super) fn requeue(&mut self, seq: u64, out: &mut Effects) {
-        let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed && !entry.queued)
-        else {
+        let Some(entry) = self.position.pending.get(seq).filter(|entry| !entry.ack_proposed && !entry.queued) else {
             return;
         };
         if self.config.is_at_max_deliver(entry.deliveries()) {
-            let entry = *entry;
             self.position.pending.mark_ack_proposed(seq);
             self.emit_advisory(NotificationKind::MaxDeliver, &entry, b"", out);
             let is_dead_letter = self.propose_dead_letter(seq, Cause::MaxDeliver, out);
@@ -313,8 +317,7 @@ impl Consumer {
             self.propose_ack(outcome, (seq, entry.consumer_seq), b"", out);
             return;
         }
-        (entry.queued, entry.due_ns) = (true, PARKED);
-        self.leader.redeliveries.push_back(seq);
+        self.queue_redelivery(seq);
     }
 
     /// Handles a flow control response. With `AckPolicy::FlowControl`, its headers also acknowledge messages.
@@ -360,10 +363,12 @@ impl Consumer {
             self.leader.redeliveries.extend((delivered.seq <= self.position.delivered.stream).then_some(delivered.seq));
             return;
         }
-        let entry = self.position.pending.get_mut(delivered.seq).filter(|entry| !entry.ack_proposed && !entry.queued);
-        if let Some(entry) = entry {
-            entry.undelivered += 1;
-            (entry.queued, entry.due_ns) = (true, PARKED);
+        let is_queued = self.position.pending.update(delivered.seq, |entry| {
+            let is_queued = entry.mark_queued();
+            entry.undelivered += u32::from(is_queued);
+            is_queued
+        });
+        if is_queued == Some(true) {
             self.leader.redeliveries.push_back(delivered.seq);
             if !self.is_ordered() {
                 self.roll_back_undelivered();
@@ -379,7 +384,7 @@ impl Consumer {
         while let Some((seq, consumer_seq, offset)) = last(&self.leader) {
             let at = (seq + offset, consumer_seq + offset);
             let never_received =
-                |entry: &&PendingEntry| !entry.is_committed() && !entry.ack_proposed && entry.deliveries() == 0;
+                |entry: &PendingEntry| !entry.is_committed() && !entry.ack_proposed && entry.deliveries() == 0;
             let entry = self.position.pending.last().filter(never_received);
             if entry.is_none_or(|entry| (entry.seq, entry.consumer_seq) != at)
                 || at.1 != self.position.delivered.consumer

@@ -1,6 +1,9 @@
 //! The rules that a consumer's state obeys between calls. Tests, simulators and fuzzers check them.
 
+use std::collections::BTreeSet;
+
 use super::pending::{PendingEntry, PARKED};
+use super::pull::NEVER;
 use super::{Consumer, Consumers};
 use crate::api::AckPolicy;
 use crate::store::{BlockStorage, Store};
@@ -9,7 +12,7 @@ impl Consumer {
     fn check_invariants(&self, store: &Store<impl BlockStorage>, is_leader: bool) -> Result<(), &'static str> {
         let require = |holds: bool, rule| holds.then_some(()).ok_or(rule);
         let (position, leader) = (&self.position, &self.leader);
-        let all_pending = |holds: &dyn Fn(&PendingEntry) -> bool| position.pending.iter().all(holds);
+        let all_pending = |holds: &dyn Fn(&PendingEntry) -> bool| position.pending.iter().all(|entry| holds(&entry));
         let (floor, committed, delivered) = (position.ack_floor, position.committed, position.delivered);
 
         require(floor.stream <= committed.stream, "the ack floor is at or below the last logged delivery")?;
@@ -58,12 +61,20 @@ impl Consumer {
         }
         let waits_forever = |entry: &PendingEntry| entry.sent_ns.saturating_add(entry.wait_ns(&self.config)) == PARKED;
         require(
-            all_pending(&|entry| !entry.is_forgotten() || waits_forever(entry)),
+            leader.sweep.is_some() || all_pending(&|entry| !entry.is_forgotten() || waits_forever(entry)),
             "a pending message has a timer, waits for redelivery, or its ack waits for the log",
         )?;
-        require(all_pending(&|entry| leader.ack_due_ns <= entry.due_ns), "the consumer's timer covers every ack wait")?;
         require(
-            all_pending(&|entry| !entry.queued || entry.ack_proposed || leader.redeliveries.contains(&entry.seq)),
+            leader.ack_due_ns != NEVER || (leader.sweep.is_none() && !leader.is_expiring),
+            "the consumer's timer continues unfinished work on the ack waits",
+        )?;
+        require(
+            leader.is_expiring || all_pending(&|entry| leader.ack_due_ns <= entry.due_ns),
+            "the consumer's timer covers every ack wait",
+        )?;
+        let queue: BTreeSet<u64> = leader.redeliveries.iter().copied().collect();
+        require(
+            all_pending(&|entry| !entry.queued || entry.ack_proposed || queue.contains(&entry.seq)),
             "a message that is marked for redelivery is in the queue, unless it has been acknowledged since",
         )
     }

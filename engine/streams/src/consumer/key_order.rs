@@ -88,7 +88,7 @@ impl Consumer {
         if std::mem::take(&mut self.position.has_added_pending) && ctx.is_leader {
             // The leader restarted its consumers, after a clock step, while this record was being committed.
             (self.leader.key_search, self.leader.num_pending) = (None, None);
-            self.start_missing_timers(ctx.time_ns);
+            self.resume_timers(ctx.time_ns);
         }
     }
 

@@ -31,6 +31,7 @@ mod start;
 mod state;
 mod status;
 mod table;
+mod timer_sweep;
 mod timers;
 
 use std::collections::VecDeque;
@@ -40,18 +41,22 @@ use natsfleet_core::collections::hash::Rng;
 pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
 pub(crate) use handlers::AckRecord;
+pub(crate) use pending::RemovedSeqs;
+#[cfg(test)]
+pub(crate) use pending::PENDING_VISITS;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
 
 use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
+use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Step, Store, Tally};
 use holds::Holds;
 use key_rule::KeyRule;
 use key_search::KeySearch;
-use pending::PARKED;
+use pending::Section;
 use position::Position;
 use priority_groups::Pin;
 use pull::{WaitQueue, NEVER};
@@ -109,6 +114,9 @@ struct LeaderState {
     lost_pending: bool,
     /// No ack wait expires before this time.
     ack_due_ns: i64,
+    sweep: Option<timer_sweep::TimerSweep>,
+    /// The last step has not found all messages whose ack wait has expired. New messages wait for those.
+    is_expiring: bool,
     /// Earliest time of the next delivery; 0 if it is not delayed.
     wake_ns: i64,
     /// Time of the last delivery or timer restart. Once that is logged, every replica has the time of its entry here.
@@ -231,6 +239,7 @@ impl Consumer {
             self.position.discard_uncommitted();
             return;
         }
+        self.position.pending.stop_timers();
         self.resume_timers(now_ns);
     }
 
@@ -268,17 +277,15 @@ impl Consumer {
         if config.priority_policy != PriorityPolicy::PinnedClient {
             leader.pin = None;
         }
-        if (config.ack_wait, &config.backoff) != (previous.ack_wait, &previous.backoff) {
-            for entry in position.pending.iter_mut().filter(|entry| entry.due_ns != PARKED) {
-                entry.due_ns = entry.sent_ns.saturating_add(entry.wait_ns(config));
-                leader.ack_due_ns = leader.ack_due_ns.min(entry.due_ns);
-            }
-        }
+        let has_new_wait = (config.ack_wait, &config.backoff) != (previous.ack_wait, &previous.backoff);
         if config.deliver_subject != previous.deliver_subject {
             leader.push.reset_window();
             leader.holds = Holds::default();
             let pending: Vec<u64> = position.pending.iter().map(|entry| entry.seq).collect();
             pending.into_iter().for_each(|seq| self.queue_redelivery(seq));
+        }
+        if has_new_wait {
+            self.adapt_timers(now_ns);
         }
     }
 
@@ -351,6 +358,7 @@ impl Consumer {
         self.leader.key_search = None;
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();
+        (self.leader.sweep, self.leader.is_expiring) = (None, false);
         self.leader.push.reset_window();
         (self.leader.num_pending, self.leader.delivered_ns, self.leader.acked_ns) = (None, 0, 0);
     }
@@ -373,6 +381,7 @@ impl Consumer {
         let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
         self.leader.delivered_ns = ctx.time_ns;
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
+        let committed = self.position.committed.stream;
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
@@ -399,13 +408,14 @@ impl Consumer {
         }
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
+        self.position.pending.encode_completed(committed..=self.position.committed.stream);
         let has_added_pending = std::mem::take(&mut self.position.has_added_pending);
         if !ctx.is_leader {
             self.leader.num_pending = None;
         } else if has_added_pending || self.position.delivered != delivered {
             // The leader restarted its consumers, after a clock step, while this record was being committed.
             self.leader.num_pending = None;
-            self.start_missing_timers(ctx.time_ns);
+            self.resume_timers(ctx.time_ns);
         }
         is_outside_filter
     }
@@ -436,23 +446,26 @@ impl Consumer {
         });
     }
 
-    pub(crate) fn save(&self, out: &mut Vec<u8>) {
+    fn save(&self, pieces: &mut Pieces) {
+        let out = pieces.open();
         out.extend_from_slice(&self.number.to_le_bytes());
         push_string(out, self.name.as_bytes());
         push_string(out, self.created.as_bytes());
         debug_assert_eq!(self.stored_config, encode_config(&self.config));
         push_string(out, &self.stored_config);
         out.extend_from_slice(&self.replay_to.to_le_bytes());
-        self.position.save(out);
+        self.position.save(pieces);
     }
 
     /// Appends what replicas must agree on.
-    fn write_digest(&self, out: &mut Vec<u8>) {
+    fn write_digest(&self, out: &mut Pieces) {
         let position = &self.position;
-        push_string(out, self.name.as_bytes());
+        push_string(out.open(), self.name.as_bytes());
         let numbers = [position.generation.into(), position.committed.consumer, position.committed.stream];
-        out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
-        self.save_passed_over(out);
+        out.open().extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        position.pending.save(Section::Digest, out);
+        out.open().extend(position.exhausted.iter().flat_map(|seq| seq.to_le_bytes()));
+        self.save_passed_over(out.open());
     }
 
     pub(crate) fn restore(rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<Self> {

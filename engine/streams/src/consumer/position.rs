@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use super::passed_over::PassedOver;
-use super::pending::{Pending, PendingEntry, PARKED};
+use super::pending::{Pending, PendingEntry, RemovedSeqs, Section};
 use super::AckPolicy;
 pub(super) use crate::api::SequencePair;
 use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 use crate::store::{BlockStorage, Filter, Step, Store, Unfinished};
 
 /// A consumer's delivery and ack state.
@@ -127,7 +128,7 @@ impl Position {
         let Some(passed_over) = &self.passed_over else {
             return matches + self.count_initial(self.delivered.stream + 1, store);
         };
-        let uncommitted = self.pending.iter().filter(|entry| !entry.is_committed()).count() as u64;
+        let uncommitted = self.pending.count_uncommitted() as u64;
         (passed_over.len() + matches + self.count_initial(self.committed.stream + 1, store)).saturating_sub(uncommitted)
     }
 
@@ -164,7 +165,7 @@ impl Position {
 
     /// Whether the log has a delivery of this message and no acknowledgement.
     pub(super) fn is_unacknowledged(&self, seq: u64) -> bool {
-        self.pending.get(seq).is_some_and(PendingEntry::is_committed) || self.exhausted.contains(&seq)
+        self.pending.get(seq).is_some_and(|entry| entry.is_committed()) || self.exhausted.contains(&seq)
     }
 
     /// Iterates over the sequences for which `is_unacknowledged` is true.
@@ -176,13 +177,19 @@ impl Position {
             .chain(self.exhausted.iter().copied())
     }
 
+    /// Returns the lowest sequence for which `is_unacknowledged` is true, or `end` if that is lower.
+    pub(super) fn first_unacknowledged_or(&self, end: u64) -> u64 {
+        let pending = self.pending.first_committed().map(|entry| entry.seq);
+        pending.into_iter().chain(self.exhausted.first().copied()).fold(end, u64::min)
+    }
+
     /// Records a delivery on the leader. Returns its consumer sequence and delivery count.
     #[inline]
     pub(super) fn deliver(
         &mut self,
         (seq, time_ns): (u64, i64),
         now_ns: i64,
-        due_ns: impl FnOnce(u32) -> i64,
+        due_ns: impl Fn(u32) -> i64,
     ) -> (u64, u32) {
         debug_assert!(self.committed.stream <= self.delivered.stream, "the log is ahead of the deliveries");
         self.delivered.consumer += 1;
@@ -195,13 +202,16 @@ impl Position {
             return (consumer_seq, 1);
         }
         if is_redelivery {
-            if let Some(entry) = self.pending.get_mut(seq) {
+            let deliveries = self.pending.update(seq, |entry| {
                 entry.attempts += 1;
                 entry.unrecorded += 1;
                 (entry.time_ns, entry.sent_ns, entry.delay_ns) = (time_ns, now_ns, 0);
                 entry.due_ns = due_ns(entry.deliveries());
                 entry.queued = false;
-                return (consumer_seq, entry.deliveries());
+                entry.deliveries()
+            });
+            if let Some(deliveries) = deliveries {
+                return (consumer_seq, deliveries);
             }
         }
         let entry = PendingEntry {
@@ -230,31 +240,34 @@ impl Position {
         seq: u64,
         consumer_seq: u64,
         sent_ns: i64,
-        exists: impl FnOnce() -> bool,
+        exists: impl Fn() -> bool,
     ) -> bool {
         let mut is_stored = true;
         if self.policy == AckPolicy::None {
             self.ack_floor = SequencePair { consumer: consumer_seq, stream: seq.max(self.ack_floor.stream) };
         } else {
-            match self.pending.get_mut(seq) {
-                Some(entry) if entry.is_committed() && entry.unrecorded > 0 => entry.unrecorded -= 1,
-                Some(entry) if entry.is_committed() => {
-                    (entry.attempts, entry.sent_ns, entry.delay_ns) = (entry.attempts + 1, sent_ns, 0);
+            let may_be_pending = seq > self.ack_floor.stream && !self.exhausted.contains(&seq);
+            let is_kept = self.pending.update(seq, |entry| {
+                match (entry.is_committed(), entry.unrecorded) {
+                    (true, 0) => (entry.attempts, entry.sent_ns, entry.delay_ns) = (entry.attempts + 1, sent_ns, 0),
+                    (true, _) => entry.unrecorded -= 1,
+                    // Only the leader has an uncommitted entry, so the outcome must not depend on it.
+                    (false, _) => {
+                        is_stored = exists();
+                        (entry.unrecorded, entry.consumer_seq) = (entry.unrecorded - 1, consumer_seq);
+                        return is_stored && may_be_pending;
+                    }
                 }
-                // Only the leader has an uncommitted entry, so the outcome must not depend on it.
-                uncommitted => {
+                true
+            });
+            match is_kept {
+                Some(true) => {}
+                Some(false) => drop(self.pending.remove(seq)),
+                None => {
                     is_stored = exists();
-                    let is_pending = is_stored && seq > self.ack_floor.stream && !self.exhausted.contains(&seq);
-                    match (uncommitted, is_pending) {
-                        (Some(entry), true) => {
-                            (entry.unrecorded, entry.consumer_seq) = (entry.unrecorded - 1, consumer_seq);
-                        }
-                        (Some(_), false) => drop(self.pending.remove(seq)),
-                        (None, true) => {
-                            self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
-                            self.has_added_pending = true;
-                        }
-                        (None, false) => {}
+                    if is_stored && may_be_pending {
+                        self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
+                        self.has_added_pending = true;
                     }
                 }
             }
@@ -283,17 +296,15 @@ impl Position {
 
     /// Rolls back uncommitted deliveries and acks, and stops the ack timers.
     pub(super) fn discard_uncommitted(&mut self) {
-        self.pending.retain(|entry| {
-            entry.attempts = entry.attempts.saturating_sub(entry.unrecorded);
-            (entry.unrecorded, entry.undelivered, entry.due_ns) = (0, 0, PARKED);
-            (entry.ack_proposed, entry.queued) = (false, false);
-            entry.attempts > 0
-        });
+        self.pending.discard_unrecorded();
+        self.pending.stop_timers();
         self.delivered = self.committed;
     }
 
-    /// Applies an ack or termination. Calls `released` for each message that it covers.
-    pub(super) fn acknowledge(&mut self, seq: u64, consumer_seq: u64, mut released: impl FnMut(u64)) {
+    /// Applies an ack or termination. Of many messages that it covers, it returns the first ones. It calls `released` for
+    /// each other one.
+    pub(super) fn acknowledge(&mut self, seq: u64, consumer_seq: u64, mut released: impl FnMut(u64)) -> RemovedSeqs {
+        let mut removed = RemovedSeqs::default();
         match self.policy {
             AckPolicy::None => {}
             AckPolicy::Explicit => {
@@ -305,19 +316,18 @@ impl Position {
             }
             AckPolicy::All | AckPolicy::FlowControl => {
                 if seq > self.committed.stream {
-                    return;
+                    return removed;
                 }
                 if seq > self.ack_floor.stream {
                     self.ack_floor = SequencePair { consumer: consumer_seq.max(self.ack_floor.consumer), stream: seq };
                 }
-                while let Some(entry) = self.pending.first().copied().filter(|entry| entry.seq <= seq) {
-                    self.pending.remove(entry.seq);
-                    released(entry.seq);
-                }
+                removed = self.pending.remove_chunks_before(seq + 1);
+                std::iter::from_fn(|| self.pending.pop_before(seq + 1)).for_each(&mut released);
                 let later = self.exhausted.split_off(&(seq + 1));
                 std::mem::replace(&mut self.exhausted, later).into_iter().for_each(released);
             }
         }
+        removed
     }
 
     /// Advances the ack floor after a pending message was removed.
@@ -325,8 +335,8 @@ impl Position {
         if self.passed_over.is_some() {
             return self.settle_ordered_floor();
         }
-        let committed = self.pending.iter().take_while(|entry| entry.seq <= self.committed.stream);
-        match committed.filter(|entry| entry.is_committed()).map(|entry| (entry.seq, entry.consumer_seq)).next() {
+        let first = self.pending.first_committed().filter(|entry| entry.seq <= self.committed.stream);
+        match first.map(|entry| (entry.seq, entry.consumer_seq)) {
             None => self.ack_floor = self.committed,
             Some((first, first_consumer_seq)) if consumer_seq == self.ack_floor.consumer + 1 => {
                 self.ack_floor = match first > seq {
@@ -359,7 +369,7 @@ impl Position {
         if self.passed_over.is_none() || self.ack_floor.stream == self.committed.stream {
             return self.ack_floor;
         }
-        let first = self.pending.iter().map(|entry| entry.consumer_seq).fold(self.committed.consumer, u64::min);
+        let first = self.pending.lowest_consumer_seq().min(self.committed.consumer);
         SequencePair { consumer: first.saturating_sub(1), ..self.ack_floor }
     }
 
@@ -385,7 +395,8 @@ impl Position {
 
     /// Handles a purge of all messages before `first`.
     pub(super) fn on_purged(&mut self, first: u64) {
-        self.pending.retain(|entry| entry.seq >= first);
+        self.pending.remove_chunks_before(first);
+        while self.pending.pop_before(first).is_some() {}
         self.exhausted = self.exhausted.split_off(&first);
         let before = first.saturating_sub(1);
         for pair in [&mut self.delivered, &mut self.committed] {
@@ -395,7 +406,7 @@ impl Position {
             passed_over.remove_before(first);
             return self.settle_ordered_floor();
         }
-        match self.pending.iter().find(|entry| entry.is_committed()).map(|entry| entry.consumer_seq) {
+        match self.pending.first_committed().map(|entry| entry.consumer_seq) {
             None => self.ack_floor = self.committed,
             Some(first) if self.ack_floor.stream < before => {
                 self.ack_floor = SequencePair { consumer: first.saturating_sub(1), stream: before };
@@ -406,20 +417,19 @@ impl Position {
 
     /// Counts unacknowledged messages that were delivered more than once.
     pub(super) fn redelivered(&self) -> usize {
-        self.pending.iter().filter(|entry| entry.attempts > 1).count() + self.exhausted.len()
+        self.pending.count_redelivered() + self.exhausted.len()
     }
 
     /// Serializes the committed state.
-    pub(super) fn save(&self, out: &mut Vec<u8>) {
+    pub(super) fn save(&self, pieces: &mut Pieces) {
+        let out = pieces.open();
         out.extend_from_slice(&self.generation.to_le_bytes());
         for pair in [self.committed, self.ack_floor] {
             push_all(out, &[pair.consumer, pair.stream]);
         }
-        let committed = || self.pending.iter().filter(|entry| entry.is_committed());
-        push_all(out, &[committed().count() as u64]);
-        for entry in committed() {
-            push_all(out, &[entry.seq, entry.consumer_seq, u64::from(entry.attempts - entry.unrecorded)]);
-        }
+        push_all(out, &[self.pending.count_committed() as u64]);
+        self.pending.save(Section::State, pieces);
+        let out = pieces.open();
         push_all(out, &[self.exhausted.len() as u64]);
         self.exhausted.iter().for_each(|&seq| push_all(out, &[seq]));
         push_all(out, &[self.initial_until, self.initial_seqs.len() as u64]);

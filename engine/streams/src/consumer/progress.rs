@@ -4,9 +4,11 @@
 //! state may depend on them.
 
 use super::handlers::confirm_ack;
+use super::pending::Section;
 use super::{Consumer, ConsumerConfig, ConsumerContext, Consumers};
 use crate::api::{Effects, StreamContext};
 use crate::encoding::binary::Reader;
+use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
 use crate::store::BlockStorage;
@@ -28,15 +30,17 @@ impl Consumer {
         reply: &[u8],
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed) else {
+        if self.position.pending.get(seq).is_none_or(|entry| entry.ack_proposed) {
             return confirm_ack(reply, ctx);
-        };
-        (entry.sent_ns, entry.delay_ns) = (ctx.now_ns, delay_ns);
-        entry.queued &= delay_ns == 0;
-        if !entry.queued {
-            entry.due_ns = ctx.now_ns.saturating_add(entry.wait_ns(&self.config));
-            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
         }
+        self.position.pending.update(seq, |entry| {
+            (entry.sent_ns, entry.delay_ns) = (ctx.now_ns, delay_ns);
+            entry.queued &= delay_ns == 0;
+            if !entry.queued {
+                entry.due_ns = ctx.now_ns.saturating_add(entry.wait_ns(&self.config));
+                self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
+            }
+        });
         self.leader.delivered_ns = ctx.now_ns;
         if ctx.format < Format::V2 {
             return confirm_ack(reply, ctx);
@@ -80,53 +84,33 @@ impl Consumer {
             if !rest.0.is_empty() {
                 ctx.out.send(ctx.address(), rest.0, b"", b"", b"");
             }
-        } else if let Some(entry) = self.position.pending.get_mut(seq).filter(|_| is_current) {
-            (entry.sent_ns, entry.delay_ns) = (sent_ns, delay_ns);
-        }
-    }
-
-    /// Continues the previous leader's timers. Unknown timers, and those from a clock that is ahead, start over.
-    pub(super) fn resume_timers(&mut self, now_ns: i64) {
-        for entry in self.position.pending.iter_mut() {
-            if !self.position.has_timers || entry.sent_ns == 0 {
-                (entry.sent_ns, entry.delay_ns) = (now_ns, 0);
-            }
-            entry.sent_ns = entry.sent_ns.min(now_ns);
-            let wait_ns = entry.wait_ns(&self.config);
-            entry.due_ns = entry.sent_ns.saturating_add(wait_ns).max(now_ns + wait_ns.min(TAKEOVER_GRACE_NS));
-            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
-        }
-    }
-
-    /// Starts the ack wait of pending messages that nothing else would redeliver.
-    pub(super) fn start_missing_timers(&mut self, now_ns: i64) {
-        for entry in self.position.pending.iter_mut().filter(|entry| entry.is_forgotten()) {
-            entry.due_ns = now_ns.saturating_add(entry.wait_ns(&self.config));
-            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
+        } else if is_current {
+            self.position.pending.update(seq, |entry| (entry.sent_ns, entry.delay_ns) = (sent_ns, delay_ns));
         }
     }
 
     /// Keeps the time left on each timer after the wall clock was stepped.
     pub(crate) fn shift_timers(&mut self, step_ns: i64) {
-        for entry in self.position.pending.iter_mut().filter(|entry| entry.sent_ns != 0) {
-            entry.sent_ns = entry.sent_ns.saturating_add(step_ns);
-        }
+        self.position.pending.update_all(|entry| {
+            if entry.sent_ns != 0 {
+                entry.sent_ns = entry.sent_ns.saturating_add(step_ns);
+            }
+        });
     }
 
     /// Writes the timers of the pending messages that `save` writes, in the same order.
-    pub(super) fn save_timers(&self, out: &mut Vec<u8>) {
-        for entry in self.position.pending.iter().filter(|entry| entry.is_committed()) {
-            out.extend_from_slice(&entry.sent_ns.to_le_bytes());
-            out.extend_from_slice(&entry.delay_ns.to_le_bytes());
-        }
+    pub(super) fn save_timers(&self, out: &mut Pieces) {
+        self.position.pending.save(Section::Timers, out);
     }
 
     pub(super) fn restore_timers(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         self.position.has_timers = true;
-        for entry in self.position.pending.iter_mut() {
-            (entry.sent_ns, entry.delay_ns) = (rest.i64()?, rest.i64()?);
-        }
-        Some(())
+        let mut is_complete = true;
+        self.position.pending.update_all(|entry| match rest.i64().zip(rest.i64()) {
+            Some(timer) => (entry.sent_ns, entry.delay_ns) = timer,
+            None => is_complete = false,
+        });
+        is_complete.then_some(())
     }
 }
 

@@ -261,7 +261,7 @@ impl Consumers {
             let filter = &consumer.filter;
             if !filter.is_all() && filter.subjects().iter().all(|own| subject::covers(purged, own)) {
                 // Messages delivered under an earlier filter stay pending.
-                return Some(consumer.position.unacknowledged().fold(first_match, u64::min));
+                return Some(consumer.position.first_unacknowledged_or(first_match));
             }
             filter.matches(purged).then_some(first_seq)
         });
@@ -274,7 +274,7 @@ impl Consumers {
         let first_match = first_match.unwrap_or(totals.last_seq + 1);
         self.for_each_matching(subject, |consumer| {
             let first_kept = match consumer.filter.subjects() {
-                [only] if **only == *subject => consumer.position.unacknowledged().fold(first_match, u64::min),
+                [only] if **only == *subject => consumer.position.first_unacknowledged_or(first_match),
                 _ => totals.first_seq,
             };
             if consumer.ack_floor() + 1 < first_kept {
@@ -346,7 +346,7 @@ impl Consumers {
 
     /// Appends what replicas must agree on, for a digest.
     pub(crate) fn write_digest(&mut self, out: &mut Vec<u8>) {
-        self.list.encoded().for_each(|run| out.extend_from_slice(&run.digest));
+        self.list.encoded().flat_map(|run| &run.digest).for_each(|piece| out.extend_from_slice(piece));
     }
 
     /// Notifies matching consumers of a newly stored message.
@@ -473,8 +473,8 @@ impl Consumers {
         out.open().extend_from_slice(&self.next_number.to_le_bytes());
         out.open().extend_from_slice(&(self.list.len() as u32).to_le_bytes());
         let runs: Vec<_> = self.list.encoded().collect();
-        runs.iter().for_each(|run| out.share(&run.states));
-        runs.iter().filter(|_| format >= Format::V2).for_each(|run| out.share(&run.timers));
+        runs.iter().flat_map(|run| &run.states).for_each(|piece| out.share(piece));
+        runs.iter().filter(|_| format >= Format::V2).flat_map(|run| &run.timers).for_each(|piece| out.share(piece));
     }
 
     pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {

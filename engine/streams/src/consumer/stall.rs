@@ -38,7 +38,7 @@ impl Consumer {
         {
             return None;
         }
-        let unacknowledged = self.position.pending.iter().next().map(|entry| entry.seq);
+        let unacknowledged = self.position.pending.first().map(|entry| entry.seq);
         let seq = match unacknowledged {
             Some(seq) => seq,
             None if self.num_pending(store) == 0 => return None,

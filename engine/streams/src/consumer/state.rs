@@ -11,7 +11,7 @@ use crate::store::{BlockStorage, Store};
 impl Consumer {
     pub(crate) fn state(&self) -> ConsumerState {
         let position = &self.position;
-        let pending = |entry: &PendingEntry| {
+        let pending = |entry: PendingEntry| {
             // The backup format has no NAK delay. It dates the delivery so that the ack wait ends with the delay.
             let shift_ns = if entry.delay_ns > 0 { entry.delay_ns - self.config.ack_wait } else { 0 };
             (
@@ -20,7 +20,7 @@ impl Consumer {
             )
         };
         // Only the log says which messages an ordered consumer has passed over.
-        let is_saved = |entry: &&PendingEntry| !self.is_ordered() || entry.is_committed();
+        let is_saved = |entry: &PendingEntry| !self.is_ordered() || entry.is_committed();
         let repeated = position.pending.iter().filter(is_saved).filter(|entry| entry.attempts > 1);
         let exhausted =
             position.exhausted.iter().map(|seq| (*seq, u32::try_from(self.config.max_deliver).unwrap_or(1)));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
 
 use super::Consumer;
+use crate::encoding::pieces::Pieces;
 
 /// Unit tests have short runs, so that a few consumers fill several.
 const RUN_CONSUMERS_MAX: usize = if cfg!(test) { 2 } else { 32 };
@@ -17,9 +18,9 @@ const RUN_CONSUMERS_MAX: usize = if cfg!(test) { 2 } else { 32 };
 /// The parts of a checkpoint and of a digest for one run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct EncodedRun {
-    pub(super) states: Arc<Vec<u8>>,
-    pub(super) timers: Arc<Vec<u8>>,
-    pub(super) digest: Vec<u8>,
+    pub(super) states: Vec<Arc<Vec<u8>>>,
+    pub(super) timers: Vec<Arc<Vec<u8>>>,
+    pub(super) digest: Vec<Arc<Vec<u8>>>,
 }
 
 #[derive(Debug)]
@@ -131,14 +132,13 @@ impl ConsumerTable {
     }
 
     fn encode(&self, numbers: &[u32]) -> EncodedRun {
-        let (mut states, mut timers, mut digest) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut states, mut timers, mut digest) = (Pieces::default(), Pieces::default(), Pieces::default());
         for consumer in numbers.iter().filter_map(|&number| self.get(number)) {
             consumer.save(&mut states);
             consumer.save_timers(&mut timers);
             consumer.write_digest(&mut digest);
         }
-        [&mut states, &mut timers, &mut digest].into_iter().for_each(Vec::shrink_to_fit);
-        EncodedRun { states: Arc::new(states), timers: Arc::new(timers), digest }
+        EncodedRun { states: states.into_shared(), timers: timers.into_shared(), digest: digest.into_shared() }
     }
 
     fn is_encoding_current(&self) -> bool {

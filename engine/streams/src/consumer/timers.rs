@@ -108,20 +108,6 @@ impl Consumer {
         self.detect_stall(ctx);
     }
 
-    /// Queues messages whose ack wait has expired for redelivery.
-    fn redeliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let overdue = |due_ns: i64| due_ns <= ctx.now_ns;
-        let expired: Vec<u64> =
-            self.position.pending.iter().filter(|entry| overdue(entry.due_ns)).map(|entry| entry.seq).collect();
-        for seq in expired {
-            if !self.config.is_push() {
-                self.leader.active_ns = ctx.now_ns;
-            }
-            self.requeue(seq, ctx.out);
-        }
-        self.leader.ack_due_ns = self.position.pending.iter().map(|entry| entry.due_ns).min().unwrap_or(NEVER);
-    }
-
     /// Ends expired and satisfied `no_wait` pull requests. Sends heartbeats and renews inbox watches for the rest.
     fn tick_requests<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         let (now_ns, account, last) = (ctx.now_ns, ctx.setup.account, self.heartbeat_position());

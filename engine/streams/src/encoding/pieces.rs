@@ -60,6 +60,12 @@ impl Pieces {
         self.closed
     }
 
+    /// Returns the pieces for an owner that keeps them and shares them with several checkpoints.
+    pub(crate) fn into_shared(mut self) -> Vec<Arc<Vec<u8>>> {
+        self.open.shrink_to_fit();
+        self.into_list().into_iter().map(|piece| piece.bytes).collect()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.closed.iter().map(|piece| piece.bytes.len()).sum::<usize>() + self.open.len()
     }

@@ -9,12 +9,13 @@
 //! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
 //! after `max_deliver` or a filter change. With `ack_policy: none`, delivery counts as the ack.
 
+use std::iter::Chain;
 use std::ops::Range;
 
 use super::removals::Removal;
 use super::Contents;
 use crate::api::{Retention, StreamContext};
-use crate::consumer::AckRecord;
+use crate::consumer::{AckRecord, RemovedSeqs};
 use crate::encoding::binary::Reader;
 use crate::formats::Format;
 use crate::store::{BlockStorage, Step, SubjectId, Unfinished};
@@ -27,7 +28,7 @@ const CHECK_WORK: u64 = 8;
 /// The messages that are still to be checked for removal.
 #[derive(Debug)]
 pub(super) enum Release {
-    Consumed(std::vec::IntoIter<u64>),
+    Consumed(Box<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>),
     /// The subjects from `next_id` on may extend `seqs`, the range in which a message may have lost its last consumer.
     Subjects {
         from: u64,
@@ -145,7 +146,7 @@ impl<B: BlockStorage> Contents<B> {
         if is_outside_filter {
             self.consumers.mark_refiltered(number);
         }
-        self.release_all(released, ctx);
+        self.release_all(RemovedSeqs::default(), released, ctx);
     }
 
     pub(crate) fn apply_ack(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
@@ -154,12 +155,12 @@ impl<B: BlockStorage> Contents<B> {
         let keeps_all = ctx.config.retention == Retention::Limits;
         let Some(consumer) = self.consumers.get_mut(number) else { return };
         let mut released = std::mem::take(&mut self.released);
-        consumer.apply_ack(&record, ctx.time_ns, |seq| {
+        let removed = consumer.apply_ack(&record, ctx.time_ns, |seq| {
             if !keeps_all {
                 released.push(seq);
             }
         });
-        self.release_all(released, ctx);
+        self.release_all(if keeps_all { RemovedSeqs::default() } else { removed }, released, ctx);
         if ctx.is_leader {
             if !record.reply.is_empty() {
                 ctx.out.send(ctx.address(), record.reply, b"", b"", b"");
@@ -168,9 +169,9 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
-    fn release_all(&mut self, mut released: Vec<u64>, ctx: &mut StreamContext<'_>) {
-        if released.len() > RELEASED_AT_ONCE_MAX {
-            return self.removals.push_back(Removal::Released(Release::Consumed(released.into_iter())));
+    fn release_all(&mut self, first: RemovedSeqs, mut released: Vec<u64>, ctx: &mut StreamContext<'_>) {
+        if !first.is_empty() || released.len() > RELEASED_AT_ONCE_MAX {
+            return self.removals.push_back(Removal::Released(Release::Consumed(Box::new(first.chain(released)))));
         }
         released.drain(..).for_each(|seq| self.release(seq, ReleaseCause::Consumed, ctx));
         self.released = released;

@@ -8,8 +8,8 @@ use crate::entry::{EntryBuilder, InboundMessage};
 use crate::store::MemoryBlocks;
 use crate::stream::{Effects, InboundKind, Stream};
 
-const MESSAGES: u64 = 6000;
-const STEP: u64 = 2000;
+pub(super) const MESSAGES: u64 = 6000;
+pub(super) const STEP: u64 = 2000;
 /// A step ends after the message or the attempt that has used it up.
 const STEP_MAX: u64 = STEP + 500;
 
@@ -26,12 +26,12 @@ fn publishes(now_ns: i64, subjects: impl Iterator<Item = String>, headers: &str)
 
 impl Harness {
     /// Stores messages on the subjects `a.{number % groups}.{number / groups % members}`.
-    fn fill_groups(&mut self, groups: u64, members: u64, headers: &str) {
+    pub(super) fn fill_groups(&mut self, groups: u64, members: u64, headers: &str) {
         let subjects = (0..MESSAGES).map(|number| format!("a.{}.{}", number % groups, number / groups % members));
         self.commit(publishes(self.now_ns, subjects, headers));
     }
 
-    fn add_consumer(&mut self, name: &str, filter: &str, ack_policy: &str) {
+    pub(super) fn add_consumer(&mut self, name: &str, filter: &str, ack_policy: &str) {
         let config =
             json!({"ack_policy": ack_policy, "ack_wait": 30 * SECOND, "max_waiting": 4, "filter_subject": filter});
         self.command(json!({"create_consumer": {"name": name, "config": config}})).unwrap();
@@ -43,13 +43,13 @@ impl Harness {
         self.proposed()
     }
 
-    fn proposed(&mut self) -> EntryBuilder {
+    pub(super) fn proposed(&mut self) -> EntryBuilder {
         let mut entry = EntryBuilder::new(self.now_ns);
         entry.push_records(&std::mem::take(&mut self.out.propose));
         entry
     }
 
-    fn replay_log(&self, extra: Value) -> Stream<MemoryBlocks> {
+    pub(super) fn replay_log(&self, extra: Value) -> Stream<MemoryBlocks> {
         let (mut follower, _) = Stream::open(setup(), config(extra), MemoryBlocks::default()).unwrap();
         (1..).zip(&self.log).for_each(|(index, data)| follower.apply(index, data, &mut Effects::default()));
         follower

@@ -8,6 +8,7 @@ mod dead_letters;
 mod holds;
 mod key_order;
 mod long_reads;
+mod many_pending;
 mod page_files;
 mod publish_formats;
 mod refused_entries;

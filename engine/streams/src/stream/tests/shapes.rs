@@ -25,7 +25,9 @@ enum Shape {
 
 #[derive(Debug)]
 enum Operation {
-    Publish { header: &'static str },
+    Publish {
+        header: &'static str,
+    },
     Command(Value),
     Update(Value),
     /// Creates a consumer with these settings, and pulls ten messages.
@@ -71,7 +73,11 @@ fn build(shape: Shape, size: u64) -> Vec<Vec<u8>> {
     }
     for number in 0..size {
         let subject = format!("a.{}.{}.{}", number % 10, number % subjects / GROUP, number % GROUP / 10);
-        push_publish(&mut run, &subject, &if shape == Shape::Ids { format!("Nats-Msg-Id: {number}") } else { String::new() });
+        push_publish(
+            &mut run,
+            &subject,
+            &if shape == Shape::Ids { format!("Nats-Msg-Id: {number}") } else { String::new() },
+        );
     }
     let mut entry = EntryBuilder::new(harness.now_ns);
     entry.push_publishes(&run);
@@ -125,7 +131,9 @@ impl Stepper {
     fn settle(&mut self) {
         loop {
             while self.harness.stream.is_busy() || self.harness.stream.is_reading() {
-                self.step(0, |Harness { stream, out, .. }| stream.continue_applying(stream.store().begin_step(STEP), out));
+                self.step(0, |Harness { stream, out, .. }| {
+                    stream.continue_applying(stream.store().begin_step(STEP), out)
+                });
             }
             self.step(0, |Harness { stream, now_ns, out, .. }| stream.tick(*now_ns, out));
             self.step(0, |Harness { stream, now_ns, out, .. }| stream.deliver(*now_ns, out));
@@ -156,7 +164,9 @@ impl Stepper {
             }
             Operation::Consume(extra) => {
                 self.command(create_consumer("new", extra));
-                self.step(0, |harness| harness.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.new", "r", b"10"));
+                self.step(0, |harness| {
+                    harness.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.new", "r", b"10")
+                });
             }
             Operation::Query(query) => {
                 let query = serde_json::from_value(query.clone()).unwrap();
@@ -211,7 +221,12 @@ fn unfiltered_operations() -> Vec<Operation> {
         json!({"reset": {"name": "c"}}),
         json!({"delete_consumer": {"name": "c"}}),
     ];
-    let changes = [json!({"description": "new"}), json!({"max_msgs": 10}), json!({"max_bytes": 1000}), json!({"max_age": SECOND})];
+    let changes = [
+        json!({"description": "new"}),
+        json!({"max_msgs": 10}),
+        json!({"max_bytes": 1000}),
+        json!({"max_age": SECOND}),
+    ];
     let queries = [json!({"info": {}}), json!({"consumer": {"name": "c"}})];
     let publishes = headers.into_iter().map(|header| Operation::Publish { header });
     let others = changes.map(Operation::Update).into_iter().chain(queries.map(Operation::Query));
@@ -226,7 +241,10 @@ fn check(shape: Shape) {
     for operation in ["a.3.1.7", "a.3.1.*"].into_iter().flat_map(filtered_operations).chain(unfiltered_operations()) {
         let [small, large] = [&logs[0], &logs[1]].map(|log| measure(log, &operation));
         let growth = large.result.div_ceil(small.result.max(1)).max(1);
-        assert!(large.work <= (small.work * growth * 2).max(SMALL_WORK), "{shape:?}, {operation:?}: {small:?} {large:?}");
+        assert!(
+            large.work <= (small.work * growth * 2).max(SMALL_WORK),
+            "{shape:?}, {operation:?}: {small:?} {large:?}"
+        );
     }
     // These filters may have to visit every subject, so only their steps are checked.
     for operation in ["a.*.*.7", "a.*.>"].into_iter().flat_map(filtered_operations) {
