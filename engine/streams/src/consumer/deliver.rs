@@ -189,7 +189,12 @@ impl Consumer {
     /// Does one step towards `num_pending`. Returns true if more steps are needed.
     #[inline]
     pub(crate) fn is_counting<B: BlockStorage>(&mut self, store: &Store<B>, step: Step) -> bool {
-        self.leader.num_pending.is_none() && self.count_matches(store, step).is_err()
+        self.leader.num_pending.is_none() && self.prepare_count(store, step).is_err()
+    }
+
+    fn prepare_count<B: BlockStorage>(&mut self, store: &Store<B>, step: Step) -> Result<(), Unfinished> {
+        self.count_matches(store, step)?;
+        self.position.initial_seqs.prepare_count(self.position.initial_counted_from(), store, step)
     }
 
     fn count_matches<B: BlockStorage>(&mut self, store: &Store<B>, step: Step) -> Result<u64, Unfinished> {
@@ -214,6 +219,7 @@ impl Consumer {
     /// Drops the cached `num_pending`, which is wrong if an index was unavailable or a subject unknown.
     pub(crate) fn recount_pending(&mut self) {
         self.filter.forget_progress();
+        self.position.initial_seqs.forget_counts();
         (self.tally, self.leader.num_pending) = (Tally::default(), None);
     }
 

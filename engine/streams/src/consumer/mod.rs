@@ -10,6 +10,7 @@ mod dispatch;
 mod handlers;
 mod holds;
 mod info;
+mod initial_seqs;
 mod invariants;
 mod key_order;
 mod key_queues;
@@ -41,11 +42,13 @@ use natsfleet_core::collections::hash::Rng;
 pub use crate::api::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
 pub(crate) use handlers::AckRecord;
+pub(crate) use initial_seqs::InitialSeqs;
 pub(crate) use pending::RemovedSeqs;
 #[cfg(test)]
 pub(crate) use pending::PENDING_VISITS;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
+pub(crate) use start::InitialSearch;
 
 use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
@@ -173,14 +176,15 @@ fn encode_config(config: &ConsumerConfig) -> Box<[u8]> {
 }
 
 impl Consumer {
+    /// `initial_seqs` is the result of an [`InitialSearch`].
     pub(crate) fn new<B: BlockStorage>(
         (number, name, created): (u32, String, String),
-        config: ConsumerConfig,
+        (config, initial_seqs): (ConsumerConfig, InitialSeqs),
         store: &mut Store<B>,
         ctx: &StreamContext<'_>,
     ) -> Self {
         let mut filter = build_filter(&config);
-        let position = Position::start(&config, &mut filter, store, ctx);
+        let position = Position::start(&config, initial_seqs, &mut filter, store, ctx);
         let replay_to = store.totals().last_seq;
         filter.track_from(replay_to + 1);
         let mut consumer = Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup);
@@ -248,6 +252,7 @@ impl Consumer {
         let config = ConsumerConfig { pause_until: self.config.pause_until.clone(), ..config };
         if config.filters() != self.config.filters() {
             self.filter = build_filter(&config);
+            self.position.initial_seqs.forget_counts();
             self.leader.num_pending = None;
         }
         self.leader.push.set_rate(config.rate_limit_bps);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::initial_seqs::InitialSeqs;
 use super::passed_over::PassedOver;
 use super::pending::{Pending, PendingEntry, RemovedSeqs, Section};
 use super::AckPolicy;
@@ -27,7 +28,7 @@ pub(crate) struct Position {
     /// Unacknowledged messages that reached `max_deliver`.
     pub(super) exhausted: BTreeSet<u64>,
     /// For `LastPerSubject`, and after a filter change: the only sequences to deliver up to `initial_until`.
-    pub(super) initial_seqs: Vec<u64>,
+    pub(super) initial_seqs: InitialSeqs,
     pub(super) initial_until: u64,
     /// Whether the timers of pending messages are replicated, as they are from format 2 on.
     pub(super) has_timers: bool,
@@ -49,7 +50,7 @@ impl Position {
         self.pending.clear();
         self.exhausted.clear();
         self.passed_over = self.passed_over.is_some().then(Box::default);
-        (self.initial_seqs, self.initial_until) = (Vec::new(), 0);
+        (self.initial_seqs, self.initial_until) = (InitialSeqs::default(), 0);
         self.move_to(stream);
     }
 
@@ -78,8 +79,7 @@ impl Position {
         if from > self.initial_until {
             return None;
         }
-        let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
-        rest.iter().copied().find(|&seq| store.contains(seq))
+        self.initial_seqs.iter_from(from).find(|&seq| store.contains(seq))
     }
 
     /// Returns the sequence from which every matching message is still to be delivered.
@@ -125,17 +125,17 @@ impl Position {
 
     /// Counts the messages not yet delivered. `matches` is the number of matching ones from `counted_from` on.
     pub(super) fn num_pending<B: BlockStorage>(&self, matches: u64, store: &Store<B>) -> u64 {
-        let Some(passed_over) = &self.passed_over else {
-            return matches + self.count_initial(self.delivered.stream + 1, store);
-        };
-        let uncommitted = self.pending.count_uncommitted() as u64;
-        (passed_over.len() + matches + self.count_initial(self.committed.stream + 1, store)).saturating_sub(uncommitted)
+        let unread = matches + self.initial_seqs.count_from(self.initial_counted_from(), store);
+        let Some(passed_over) = &self.passed_over else { return unread };
+        (passed_over.len() + unread).saturating_sub(self.pending.count_uncommitted() as u64)
     }
 
-    fn count_initial<B: BlockStorage>(&self, from: u64, store: &Store<B>) -> u64 {
-        let rest = &self.initial_seqs[self.initial_seqs.partition_point(|&seq| seq < from)..];
-        store.add_work(rest.len() as u64);
-        rest.iter().filter(|&&seq| store.contains(seq)).count() as u64
+    /// Returns where `num_pending` starts to count the `initial_seqs`.
+    pub(super) fn initial_counted_from(&self) -> u64 {
+        match self.passed_over {
+            Some(_) => self.committed.stream + 1,
+            None => self.delivered.stream + 1,
+        }
     }
 
     /// Returns whether a matching message is still due for its first delivery.
@@ -152,7 +152,7 @@ impl Position {
 
     #[inline]
     fn is_selected(&self, seq: u64) -> bool {
-        seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok()
+        seq > self.initial_until || self.initial_seqs.contains(seq)
     }
 
     /// Returns whether the consumer still needs a matching message. The result is the same on every replica.
@@ -384,6 +384,7 @@ impl Position {
     /// Handles removal of a message from the stream. Returns its pending entry, if any.
     pub(super) fn on_removed(&mut self, seq: u64) -> Option<PendingEntry> {
         self.exhausted.remove(&seq);
+        self.initial_seqs.on_removed(seq);
         let entry = self.pending.remove(seq);
         if self.passed_over.as_mut().is_some_and(|passed_over| passed_over.remove(seq)) {
             self.settle_ordered_floor();
@@ -432,8 +433,8 @@ impl Position {
         let out = pieces.open();
         push_all(out, &[self.exhausted.len() as u64]);
         self.exhausted.iter().for_each(|&seq| push_all(out, &[seq]));
-        push_all(out, &[self.initial_until, self.initial_seqs.len() as u64]);
-        push_all(out, &self.initial_seqs);
+        push_all(out, &[self.initial_until]);
+        self.initial_seqs.save(pieces);
     }
 
     pub(super) fn restore(policy: AckPolicy, rest: &mut Reader<'_>) -> Option<Self> {
@@ -452,6 +453,7 @@ impl Position {
         for _ in 0..rest.u64()? {
             position.initial_seqs.push(rest.u64()?);
         }
+        position.initial_seqs.forget_counts();
         Some(position)
     }
 }

@@ -1,16 +1,54 @@
 //! Where a new consumer starts.
 
+use super::build_filter;
+use super::initial_seqs::InitialSeqs;
 use super::position::Position;
 use crate::api::StreamContext;
 use crate::api::{ConsumerConfig, DeliverPolicy};
 use crate::encoding::times::parse_time;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Filter, Store};
+use crate::store::{BlockStorage, Filter, LastMessages, Step, Store, Unfinished};
+
+/// The search for the messages with which a new consumer starts. It ends before the consumer is created.
+#[derive(Debug, Default)]
+pub(crate) struct InitialSearch {
+    running: Option<(LastMessages, InitialSeqs)>,
+}
+
+impl InitialSearch {
+    /// Does one step. The result is empty unless the consumer needs a list of the last message of each subject.
+    pub(crate) fn advance(
+        &mut self,
+        config: &ConsumerConfig,
+        store: &Store<impl BlockStorage>,
+        step: Step,
+        ctx: &StreamContext<'_>,
+    ) -> Result<InitialSeqs, Unfinished> {
+        if config.deliver_policy != DeliverPolicy::LastPerSubject || has_only_last_messages(ctx) {
+            return Ok(InitialSeqs::default());
+        }
+        let filter = build_filter(config);
+        let running = self.running.take().filter(|(search, _)| store.can_continue(search));
+        let (mut search, mut seqs) =
+            running.unwrap_or_else(|| (store.begin_last_messages(&filter), Default::default()));
+        if store.continue_last_messages(&mut search, &filter, step, |seq| seqs.push(seq)).is_err() {
+            self.running = Some((search, seqs));
+            return Err(Unfinished);
+        }
+        Ok(seqs)
+    }
+}
+
+/// Returns whether every message counts as the last of its subject.
+fn has_only_last_messages(ctx: &StreamContext<'_>) -> bool {
+    ctx.format >= Format::V2 && ctx.config.max_msgs_per_subject == 1
+}
 
 impl Position {
     /// Returns the starting position for the deliver policy.
     pub(super) fn start<B: BlockStorage>(
         config: &ConsumerConfig,
+        initial_seqs: InitialSeqs,
         filter: &mut Filter,
         store: &mut Store<B>,
         ctx: &StreamContext<'_>,
@@ -27,7 +65,7 @@ impl Position {
             DeliverPolicy::Last if is_v1 => last_match(filter, store).unwrap_or(end),
             DeliverPolicy::ByStartSequence if is_v1 => config.opt_start_seq.clamp(first.min(end), end),
             DeliverPolicy::ByStartTime if is_v1 => seq_at_start_time(config, store),
-            DeliverPolicy::LastPerSubject if is_v1 => position.select_last_per_subject(filter, store).unwrap_or(end),
+            DeliverPolicy::LastPerSubject if is_v1 => position.limit_to(initial_seqs, last).unwrap_or(end),
 
             DeliverPolicy::Last if is_filtered => last_match(filter, store).unwrap_or(first),
             DeliverPolicy::Last => last.max(first),
@@ -36,8 +74,8 @@ impl Position {
                 let first_match = store.next(filter, first).filter(|&seq| is_filtered && seq < last);
                 seq_at_start_time(config, store).max(first_match.unwrap_or(first))
             }
-            DeliverPolicy::LastPerSubject if ctx.config.max_msgs_per_subject == 1 => first,
-            DeliverPolicy::LastPerSubject => position.select_last_per_subject(filter, store).unwrap_or_else(|| {
+            DeliverPolicy::LastPerSubject if has_only_last_messages(ctx) => first,
+            DeliverPolicy::LastPerSubject => position.limit_to(initial_seqs, last).unwrap_or_else(|| {
                 position.initial_until = 0;
                 last.max(first)
             }),
@@ -46,11 +84,10 @@ impl Position {
         position
     }
 
-    /// Limits the existing messages to the last of each subject, and returns the first of those.
-    fn select_last_per_subject<B: BlockStorage>(&mut self, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
-        self.initial_seqs = store.last_per_subject(filter, u64::MAX, usize::MAX);
-        self.initial_until = store.totals().last_seq;
-        self.initial_seqs.first().copied()
+    /// Limits the messages up to `last_seq` to `seqs`, and returns the first of those.
+    fn limit_to(&mut self, seqs: InitialSeqs, last_seq: u64) -> Option<u64> {
+        (self.initial_seqs, self.initial_until) = (seqs, last_seq);
+        self.initial_seqs.iter_from(0).next()
     }
 }
 

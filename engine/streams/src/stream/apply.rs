@@ -9,6 +9,7 @@ use super::consumer_commands;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
+use crate::consumer::InitialSearch;
 use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
@@ -16,7 +17,7 @@ use crate::formats::Format;
 use crate::publish::{expected_filter, send_rejection};
 use crate::retention::Halt;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, LastMatch, Step, Unreadable};
+use crate::store::{BlockStorage, LastMatch, Step};
 
 /// How much of an entry is applied.
 #[derive(Debug, Default)]
@@ -27,6 +28,7 @@ pub(super) struct Cursor {
     publishes: usize,
     /// The search for the last sequence that the current publish expects.
     expected: LastMatch,
+    initial_search: InitialSearch,
 }
 
 /// With more consumer records than this waiting for the log, the leader neither delivers nor accepts acks.
@@ -69,7 +71,7 @@ impl<B: BlockStorage> Stream<B> {
             self.store().check_step(step)?;
             match kind {
                 RecordKind::Publishes => self.apply_publishes(body, cursor, step, out)?,
-                _ => self.apply_record(index, kind, body, out)?,
+                _ => self.apply_record(index, (kind, body), (cursor, step), out)?,
             }
             (cursor.records, cursor.publishes) = (cursor.records + 1, 0);
         }
@@ -126,7 +128,13 @@ impl<B: BlockStorage> Stream<B> {
         Ok(())
     }
 
-    fn apply_record(&mut self, index: u64, kind: RecordKind, body: &[u8], out: &mut Effects) -> Result<(), Unreadable> {
+    fn apply_record(
+        &mut self,
+        index: u64,
+        (kind, body): (RecordKind, &[u8]),
+        (cursor, step): (&mut Cursor, Step),
+        out: &mut Effects,
+    ) -> Result<(), Halt> {
         let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
         let ctx = &mut env.context(out);
         contents.store_mut().unpin();
@@ -160,7 +168,9 @@ impl<B: BlockStorage> Stream<B> {
                 Some(loss) => self.apply_loss(&loss, out),
                 None => {
                     // The caller has stopped the group at an entry that `check_entry` refuses.
-                    if let Ok(record) = CommandRecord::read(body) {
+                    if let Ok(mut record) = CommandRecord::read(body) {
+                        let search = (&mut cursor.initial_search, step);
+                        consumer_commands::find_initial_seqs(&mut record.command, search, contents, ctx)?;
                         consumer_commands::pin_reads(&record.command, contents)?;
                         self.apply_command(record, out);
                     }

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ConsumerConfig, ConsumerState, Effects, StreamConfig};
+use crate::consumer::InitialSeqs;
 use crate::encoding::binary::Reader;
 use crate::encoding::is_default;
 use crate::entry::{push_record, RecordKind};
@@ -52,6 +53,9 @@ pub(super) struct CreateConsumer {
     pub config: Box<ConsumerConfig>,
     #[serde(default)]
     pub created: String,
+    /// Each replica finds them before it applies the command.
+    #[serde(skip)]
+    pub initial_seqs: InitialSeqs,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -118,7 +118,7 @@ impl<B: BlockStorage> Stream<B> {
             Command::Purge { seq, filter, keep } => CommandV1::Purge(Purge { seq, filter, keep }),
             Command::DeleteMessage { seq, no_erase } => CommandV1::DeleteMessage(DeleteMessage { seq, no_erase }),
             Command::CreateConsumer { name, config, created } => {
-                let create = CreateConsumer { name, config, created };
+                let create = CreateConsumer { name, config, created, initial_seqs: Default::default() };
                 create.prepare(&mut self.contents, &mut self.env.context(out));
                 CommandV1::CreateConsumer(create)
             }

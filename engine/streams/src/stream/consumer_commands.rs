@@ -3,11 +3,11 @@
 use super::command_records::{CommandV1, CreateConsumer, DeleteConsumer, Pause, Reset, SetState};
 use super::Stream;
 use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
-use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, InitialSearch};
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Format;
 use crate::retention::Contents;
-use crate::store::{BlockStorage, Unreadable};
+use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Pins the messages that a command reads to find where a consumer starts.
@@ -29,6 +29,20 @@ pub(super) fn pin_reads(command: &CommandV1, contents: &mut Contents<impl BlockS
     time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns))
 }
 
+/// Does one step of the search for the messages with which a command's new consumer starts.
+pub(super) fn find_initial_seqs(
+    command: &mut CommandV1,
+    (search, step): (&mut InitialSearch, Step),
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &StreamContext<'_>,
+) -> Result<(), Unfinished> {
+    let CommandV1::CreateConsumer(create) = command else { return Ok(()) };
+    if contents.consumers_mut().by_name(create.name.as_bytes()).is_none() {
+        create.initial_seqs = search.advance(&create.config, contents.store(), step, ctx)?;
+    }
+    Ok(())
+}
+
 impl CreateConsumer {
     /// Proposes the leader's state that must precede an update in the log.
     pub(super) fn prepare(&self, contents: &mut Contents<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
@@ -44,7 +58,7 @@ impl CreateConsumer {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
-        let Self { name, config, created } = self;
+        let Self { name, config, created, initial_seqs } = self;
         let existing = contents
             .consumers_mut()
             .by_name(name.as_bytes())
@@ -59,7 +73,8 @@ impl CreateConsumer {
             None => {
                 let number = contents.consumers_mut().next_number();
                 let created = if created.is_empty() { format_time(ctx.time_ns) } else { created };
-                let consumer = Consumer::new((number, name, created), *config, contents.store_mut(), ctx);
+                let consumer =
+                    Consumer::new((number, name, created), (*config, initial_seqs), contents.store_mut(), ctx);
                 contents.consumers_mut().add(consumer);
                 contents.consumers_mut().set_consumer_leader(number, ctx.is_leader, ctx.setup, ctx.time_ns);
                 number

@@ -3,9 +3,9 @@
 use serde_json::{json, Value};
 
 use super::{config, setup, Harness, SECOND};
-use crate::api::Command;
+use crate::api::{Command, Query, QueryReply};
 use crate::entry::{EntryBuilder, InboundMessage};
-use crate::store::MemoryBlocks;
+use crate::store::{import, Filter, MemoryBlocks};
 use crate::stream::{Effects, InboundKind, Stream};
 
 pub(super) const MESSAGES: u64 = 6000;
@@ -151,6 +151,54 @@ fn ack_of_all_messages_releases_them_in_steps() {
     let entry = harness.proposed();
     assert!(harness.commit_in_steps(entry, extra) > 10);
     assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
+fn last_per_subject_start_is_found_in_steps() {
+    for (filters, is_long) in
+        [(vec![], true), (vec!["a.*.1"], true), (vec!["a.7.*", "a.*.1"], true), (vec!["a.7.*"], false)]
+    {
+        let mut harness = Harness::new(json!({}));
+        harness.fill_groups(2000, 2, "");
+        let config = json!({"deliver_policy": "last_per_subject", "ack_policy": "none", "filter_subjects": filters});
+        let entry = harness.entry_for(json!({"create_consumer": {"name": "c", "config": config}}));
+        assert_eq!(harness.commit_in_steps(entry, json!({})) > 1, is_long, "{filters:?}");
+        let filter = Filter::new(filters.iter().map(|filter| filter.as_bytes()));
+        let expected = harness.stream.store().last_per_subject(&filter, u64::MAX, usize::MAX);
+        assert_eq!(harness.counts()[3], expected.len() as u64);
+        let sent = harness.fetch(&json!({"batch": MESSAGES}).to_string());
+        let seqs = sent.iter().map(|message| message.1.split('@').next().unwrap().rsplit('.').nth(3).unwrap());
+        assert!(seqs.map(|seq| seq.parse::<u64>().unwrap()).eq(expected), "{filters:?}");
+    }
+}
+
+#[test]
+fn last_per_subject_start_is_counted_once_and_in_steps() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill_groups(3000, 2, "");
+    let config = json!({"deliver_policy": "last_per_subject", "ack_policy": "explicit"});
+    harness.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+    harness.command(json!({"delete_message": {"seq": 4000, "no_erase": true}})).unwrap();
+    let count = |harness: &mut Harness, work_max: u64| loop {
+        let before = harness.stream.store().work();
+        let view = harness.stream.query(Query::Consumer { name: "c".into() }, harness.now_ns);
+        assert!(harness.stream.store().work() - before <= work_max);
+        match view {
+            Ok(QueryReply::Consumer(view)) if view.is_counting => {}
+            Ok(QueryReply::Consumer(view)) => return view.num_pending,
+            other => panic!("{other:?}"),
+        }
+    };
+    harness.stream.set_leader(false, harness.now_ns, &mut harness.out);
+    assert_eq!(count(&mut harness, 10), MESSAGES - 1);
+
+    let (mut export, mut blocks) = (harness.stream.export().unwrap(), MemoryBlocks::default());
+    while let Some(chunk) = harness.stream.next_chunk(&mut export, 1 << 20).unwrap() {
+        import(&mut blocks, &chunk).unwrap();
+    }
+    harness.stream = Stream::open(setup(), super::config(json!({})), blocks).unwrap().0;
+    harness.stream.set_step_work(STEP);
+    assert_eq!(count(&mut harness, STEP_MAX), MESSAGES - 1);
 }
 
 #[test]
