@@ -78,12 +78,12 @@ impl Consumer {
     /// Applies one committed delivery, which may be of a message that was passed over, or may pass over others.
     pub(super) fn apply_ordered_delivery(
         &mut self,
-        seq: u64,
-        consumer_seq: u64,
+        (seq, consumer_seq): (u64, u64),
+        gap_end: u64,
         store: &mut Store<impl BlockStorage>,
         ctx: &StreamContext<'_>,
     ) {
-        let is_first = self.position.pass_to(seq, &mut self.filter, store);
+        let is_first = self.position.pass_to((seq, gap_end), &mut self.filter, store);
         self.position.apply_delivery(seq, consumer_seq, ctx.time_ns, || is_first && store.contains(seq));
         if std::mem::take(&mut self.position.has_added_pending) && ctx.is_leader {
             // The leader restarted its consumers, after a clock step, while this record was being committed.

@@ -7,6 +7,7 @@ mod ack;
 mod dead_letter;
 mod deliver;
 mod dispatch;
+mod gap;
 mod handlers;
 mod holds;
 mod info;
@@ -89,6 +90,13 @@ struct DeliveryRun {
     length: u32,
 }
 
+impl DeliveryRun {
+    #[inline]
+    fn read(rest: &mut Reader<'_>) -> Option<Self> {
+        Some(Self { seq: rest.u64()?, consumer_seq: rest.u64()?, length: rest.u32()?.min(RUN_MAX) })
+    }
+}
+
 /// Consumer state that is not replicated.
 #[derive(Debug, Default)]
 struct LeaderState {
@@ -165,6 +173,8 @@ pub(crate) struct Consumer {
     last_lookup: u64,
     /// The log may still bring deliveries of messages up to this sequence that an earlier filter selected.
     earlier_filter_until: u64,
+    /// Set while the stream is busy with a record of deliveries that pass over many messages.
+    gap: Option<Box<gap::Gap>>,
 }
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
@@ -218,6 +228,7 @@ impl Consumer {
             leader,
             last_lookup: 0,
             earlier_filter_until: 0,
+            gap: None,
         }
     }
 
@@ -386,12 +397,12 @@ impl Consumer {
         let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
         self.leader.delivered_ns = ctx.time_ns;
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
-        let committed = self.position.committed.stream;
-        while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
-            for offset in 0..u64::from(length.min(RUN_MAX)) {
+        let (committed, gap_end) = (self.position.committed.stream, self.pass_over_gap());
+        while let Some(DeliveryRun { seq, consumer_seq, length }) = DeliveryRun::read(rest) {
+            for offset in 0..u64::from(length) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
                 if self.is_ordered() {
-                    self.apply_ordered_delivery(seq, consumer_seq, store, ctx);
+                    self.apply_ordered_delivery((seq, consumer_seq), gap_end, store, ctx);
                     continue;
                 }
                 if seq > self.earlier_filter_until {

@@ -51,6 +51,14 @@ impl PassedOver {
         *word |= bit(seq);
     }
 
+    pub(super) fn insert_all(&mut self, other: &Self) {
+        for (&index, &bits) in &other.words {
+            let word = self.words.entry(index).or_default();
+            self.len += u64::from((bits & !*word).count_ones());
+            *word |= bits;
+        }
+    }
+
     /// Returns whether the set had the sequence.
     pub(super) fn remove(&mut self, seq: u64) -> bool {
         let Entry::Occupied(mut word) = self.words.entry(seq / WORD_SEQS) else { return false };
@@ -64,6 +72,9 @@ impl PassedOver {
     }
 
     pub(super) fn remove_before(&mut self, first: u64) {
+        while let Some(word) = self.words.first_entry().filter(|word| *word.key() < first / WORD_SEQS) {
+            self.len -= u64::from(word.remove().count_ones());
+        }
         while let Some(seq) = self.next_from(0).filter(|&seq| seq < first) {
             self.remove(seq);
         }

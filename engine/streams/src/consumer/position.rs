@@ -62,16 +62,22 @@ impl Position {
         store: &Store<B>,
         step: Step,
     ) -> Result<Option<u64>, Unfinished> {
-        match self.next_initial(self.delivered.stream + 1, store) {
-            Some(seq) => Ok(Some(seq)),
-            None => store.next_in_steps(filter, self.filtered_from(), step),
-        }
+        self.next_from(self.delivered.stream + 1, filter, store, step)
     }
 
     /// Returns the first message at or after `from` that the consumer selects.
     #[inline]
-    fn next_from<B: BlockStorage>(&self, from: u64, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
-        self.next_initial(from, store).or_else(|| store.next(filter, from.max(self.initial_until + 1)))
+    pub(super) fn next_from<B: BlockStorage>(
+        &self,
+        from: u64,
+        filter: &mut Filter,
+        store: &Store<B>,
+        step: Step,
+    ) -> Result<Option<u64>, Unfinished> {
+        match self.next_initial(from, store) {
+            Some(seq) => Ok(Some(seq)),
+            None => store.next_in_steps(filter, from.max(self.initial_until + 1), step),
+        }
     }
 
     #[inline]
@@ -84,7 +90,7 @@ impl Position {
 
     /// Returns the sequence from which every matching message is still to be delivered.
     #[inline]
-    pub(super) fn filtered_from(&self) -> u64 {
+    fn filtered_from(&self) -> u64 {
         self.delivered.stream.max(self.initial_until) + 1
     }
 
@@ -114,7 +120,7 @@ impl Position {
             let passed_over = self.passed_over.as_ref().filter(|_| from <= self.committed.stream);
             let seq = match passed_over.and_then(|passed_over| passed_over.next_from(from)) {
                 Some(seq) => seq,
-                None => self.next_from(from.max(self.committed.stream + 1), filter, store)?,
+                None => self.next_from(from.max(self.committed.stream + 1), filter, store, Step::UNLIMITED).ok()??,
             };
             if seq > self.delivered.stream || self.pending.get(seq).is_none() {
                 return Some(seq);
@@ -279,14 +285,22 @@ impl Position {
         is_stored
     }
 
-    /// Notes the messages that a committed delivery of `seq` passes over. Returns false if it is a redelivery.
-    pub(super) fn pass_to<B: BlockStorage>(&mut self, seq: u64, filter: &mut Filter, store: &mut Store<B>) -> bool {
-        if seq <= self.committed.stream {
-            return self.passed_over.as_mut().is_some_and(|passed_over| passed_over.remove(seq));
+    /// Notes the messages that a committed delivery of `seq` passes over, unless they are before `gap_end` and thus
+    /// noted already. Returns false if it is a redelivery.
+    pub(super) fn pass_to<B: BlockStorage>(
+        &mut self,
+        (seq, gap_end): (u64, u64),
+        filter: &mut Filter,
+        store: &mut Store<B>,
+    ) -> bool {
+        if seq <= self.committed.stream.max(gap_end) {
+            let was_passed_over = self.passed_over.as_mut().is_some_and(|passed_over| passed_over.remove(seq));
+            return was_passed_over || seq > self.committed.stream;
         }
         let mut from = self.committed.stream + 1;
         while from < seq {
-            let next = self.next_from(from, filter, store).filter(|&next| next < seq);
+            let next =
+                self.next_from(from, filter, store, Step::UNLIMITED).unwrap_or_default().filter(|&next| next < seq);
             let (Some(next), Some(passed_over)) = (next, &mut self.passed_over) else { break };
             passed_over.insert(next);
             from = next + 1;

@@ -134,9 +134,15 @@ impl<B: BlockStorage> Contents<B> {
         self.was_purged |= ctx.config.retention == Retention::Interest && self.consumers.len() == 0;
     }
 
-    pub(crate) fn apply_deliveries(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
+    pub(crate) fn apply_deliveries(
+        &mut self,
+        mut rest: Reader<'_>,
+        step: Step,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
         let (store, keeps_all) = (&mut self.store, ctx.config.retention == Retention::Limits);
-        let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };
+        let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return Ok(()) };
+        consumer.search_gap(rest, store, step)?;
         let (number, mut released) = (consumer.number, std::mem::take(&mut self.released));
         let is_outside_filter = consumer.apply_deliveries(&mut rest, ctx, store, |seq| {
             if !keeps_all {
@@ -147,6 +153,7 @@ impl<B: BlockStorage> Contents<B> {
             self.consumers.mark_refiltered(number);
         }
         self.release_all(RemovedSeqs::default(), released, ctx);
+        Ok(())
     }
 
     pub(crate) fn apply_ack(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {

@@ -150,7 +150,7 @@ impl<B: BlockStorage> Stream<B> {
                     log.compute_digest(index, from, contents);
                 }
             }
-            RecordKind::Deliveries => contents.apply_deliveries(Reader(body), ctx),
+            RecordKind::Deliveries => contents.apply_deliveries(Reader(body), step, ctx)?,
             RecordKind::ConsumerProgress => contents.consumers_mut().apply_progress(Reader(body), ctx),
             RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
             RecordKind::Sourced => {

@@ -4,7 +4,7 @@ use serde_json::{json, Value};
 
 use super::{config, setup, Harness, SECOND};
 use crate::api::{Command, Query, QueryReply};
-use crate::entry::{EntryBuilder, InboundMessage};
+use crate::entry::{push_record, EntryBuilder, InboundMessage, RecordKind};
 use crate::store::{import, Filter, MemoryBlocks};
 use crate::stream::{Effects, InboundKind, Stream};
 
@@ -199,6 +199,25 @@ fn last_per_subject_start_is_counted_once_and_in_steps() {
     harness.stream = Stream::open(setup(), super::config(json!({})), blocks).unwrap().0;
     harness.stream.set_step_work(STEP);
     assert_eq!(count(&mut harness, STEP_MAX), MESSAGES - 1);
+}
+
+#[test]
+fn delivery_passes_over_a_busy_key_in_steps() {
+    let mut harness = Harness::new(json!({}));
+    harness.consumer(json!({"metadata": {"natsfleet.order.key": "subject"}}));
+    harness.fill_groups(1, 1, "");
+    // The look-ahead is short in tests, so this is the record of a leader with the real limit.
+    let mut entry = EntryBuilder::new(harness.now_ns);
+    let mut record = Vec::new();
+    push_record(&mut record, RecordKind::Deliveries, |body| {
+        body.extend([1_u32, 0].into_iter().flat_map(u32::to_le_bytes));
+        for (consumer_seq, seq) in (1..).zip([2, 3000, 7, MESSAGES - 1]) {
+            body.extend([seq, consumer_seq].into_iter().flat_map(u64::to_le_bytes).chain(1_u32.to_le_bytes()));
+        }
+    });
+    entry.push_records(&record);
+    assert!(harness.commit_in_steps(entry, json!({})) > 2);
+    assert_eq!(harness.counts(), [0, 4, 0, MESSAGES - 4]);
 }
 
 #[test]
