@@ -349,21 +349,23 @@ impl Consumers {
         self.list.encoded().flat_map(|run| &run.digest).for_each(|piece| out.extend_from_slice(piece));
     }
 
-    /// Notifies matching consumers of a newly stored message.
+    /// Notifies matching consumers of a newly stored message, and returns their number.
     #[inline]
-    pub(crate) fn on_stored(&mut self, seq: u64, subject: &[u8], is_leader: bool) {
+    pub(crate) fn on_stored(&mut self, seq: u64, subject: &[u8], is_leader: bool) -> u64 {
         if self.list.is_empty() {
-            return;
+            return 0;
         }
-        let mut ready = std::mem::take(&mut self.ready);
+        let (mut ready, mut notified) = (std::mem::take(&mut self.ready), 0);
         self.for_each_matching(subject, |consumer| {
             consumer.on_stored(seq);
+            notified += 1;
             if is_leader && !consumer.leader.queued {
                 consumer.leader.queued = true;
                 ready.push(consumer.number);
             }
         });
         self.ready = ready;
+        notified
     }
 
     /// Adds a consumer to the ready list.

@@ -223,7 +223,8 @@ impl<B: BlockStorage> Contents<B> {
     #[inline]
     pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, is_leader: bool) -> u64 {
         let seq = self.store.append(time_ns, message.subject, message.headers, message.payload);
-        self.consumers.on_stored(seq, message.subject, is_leader);
+        let notified = self.consumers.on_stored(seq, message.subject, is_leader);
+        self.store.add_work(notified);
         self.schedules.on_stored(seq, time_ns, message);
         if let Ttl::After(ns) = ttl {
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);

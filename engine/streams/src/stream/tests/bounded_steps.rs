@@ -221,6 +221,14 @@ fn delivery_passes_over_a_busy_key_in_steps() {
 }
 
 #[test]
+fn publishes_that_match_many_consumers_are_applied_in_steps() {
+    let mut harness = Harness::new(json!({}));
+    (0..100).for_each(|number| harness.add_consumer(&format!("c{number}"), "a.*", "none"));
+    let entry = publishes(harness.now_ns, std::iter::repeat_n("a.b".to_string(), 200), "");
+    assert!(harness.commit_in_steps(entry, json!({})) > 4);
+}
+
+#[test]
 fn deadline_goes_with_its_message() {
     let mut harness = Harness::new(json!({"allow_msg_ttl": true, "max_msgs_per_subject": 1}));
     harness.fill_groups(2, 5, "Nats-TTL: 24h");
