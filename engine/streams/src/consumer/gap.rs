@@ -55,8 +55,8 @@ impl Consumer {
         is_long.then(|| Box::new(Gap { next: committed + 1, end, seqs: PassedOver::default() }))
     }
 
-    /// Marks all messages of a searched gap as passed over, including those that the record is about to deliver. Returns
-    /// the end of the gap, or 0 without one.
+    /// Marks all messages of a searched gap as passed over, including those that the record is about to deliver.
+    /// Returns the end of the gap, or 0 without one.
     #[inline]
     pub(super) fn pass_over_gap(&mut self) -> u64 {
         let (Some(gap), Some(passed_over)) = (self.gap.take(), &mut self.position.passed_over) else { return 0 };

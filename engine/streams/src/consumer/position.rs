@@ -315,8 +315,8 @@ impl Position {
         self.delivered = self.committed;
     }
 
-    /// Applies an ack or termination. Of many messages that it covers, it returns the first ones. It calls `released` for
-    /// each other one.
+    /// Applies an ack or termination. Of many messages that it covers, it returns the first ones. It calls `released`
+    /// for each other one.
     pub(super) fn acknowledge(&mut self, seq: u64, consumer_seq: u64, mut released: impl FnMut(u64)) -> RemovedSeqs {
         let mut removed = RemovedSeqs::default();
         match self.policy {

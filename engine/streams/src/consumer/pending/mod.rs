@@ -276,7 +276,7 @@ impl Pending {
         }
     }
 
-    /// Returns the expired messages of the first chunk from `seq` on that may have any. The caller must stop their timers.
+    /// Returns the expired messages of the first chunk from `seq` on that may have any. The caller stops their timers.
     pub(super) fn take_expired(&mut self, seq: u64, now_ns: i64) -> Option<(Vec<u64>, Visit)> {
         let at = (self.chunk_of(seq)..self.chunks.len()).find(|&at| self.chunks[at].due_ns() <= now_ns)?;
         Some((self.chunks[at].take_expired(now_ns), self.describe_visit(at)))
@@ -318,7 +318,7 @@ impl Pending {
         }
     }
 
-    /// Encodes the chunks that the log has completed with the deliveries of `seqs`, so that a checkpoint finds few to do.
+    /// Encodes the chunks that the log has completed with the deliveries of `seqs`, so that a checkpoint need not.
     pub(super) fn encode_completed(&self, seqs: RangeInclusive<u64>) {
         if self.chunks.len() > UNENCODED_CHUNKS_MAX {
             for chunk in (self.chunk_of(*seqs.start())..self.chunk_of(*seqs.end())).map(|at| &self.chunks[at]) {
