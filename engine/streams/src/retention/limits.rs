@@ -26,7 +26,9 @@ impl<B: BlockStorage> Contents<B> {
     /// Queues what the count and size limits remove after an update. `discard: new` keeps what exceeds the totals.
     pub(crate) fn reconfigure(&mut self, config: &StreamConfig) {
         self.expiry.restart_age_scan();
-        if config.max_msgs_per_subject > 0 {
+        // Every other subject has at least one message.
+        let count_max = (self.store.totals().messages + 1).saturating_sub(self.store.subjects_len() as u64);
+        if u64::try_from(config.max_msgs_per_subject).is_ok_and(|limit| (1..count_max).contains(&limit)) {
             self.removals.push_back(Removal::OverSubjectLimit(Default::default()));
         }
         if config.discard == Discard::Old {
