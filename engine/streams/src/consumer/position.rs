@@ -136,6 +136,11 @@ impl Position {
         (passed_over.len() + unread).saturating_sub(self.pending.count_uncommitted() as u64)
     }
 
+    /// Returns whether the delivery of some of the `initial_seqs` is not committed yet.
+    pub(super) fn has_initial_left(&self) -> bool {
+        self.initial_seqs.iter_from(self.committed.stream + 1).next().is_some()
+    }
+
     /// Returns where `num_pending` starts to count the `initial_seqs`.
     pub(super) fn initial_counted_from(&self) -> u64 {
         match self.passed_over {

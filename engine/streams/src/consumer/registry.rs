@@ -40,7 +40,7 @@ pub(crate) struct Consumers {
     filters: WildcardTrie,
     lists: Vec<NumberList>,
     free_lists: Vec<u32>,
-    /// Consumers whose filter changed and that may await acks for messages that no longer match.
+    /// Consumers whose filter changed and that may await acks for, or start with, messages that no longer match.
     refiltered: BTreeSet<u32>,
     /// Consumers that may have messages to deliver.
     ready: Vec<u32>,
@@ -237,8 +237,12 @@ impl Consumers {
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
                 consumer.tally = Tally::default();
+            } else if consumer.position.initial_seqs.contains(seq) && !consumer.filter.matches(subject) {
+                consumer.position.initial_seqs.on_removed(seq);
+                consumer.leader.num_pending = None;
             }
-            consumer.position.pending.first().is_some() || !consumer.position.exhausted.is_empty()
+            let position = &consumer.position;
+            position.pending.first().is_some() || !position.exhausted.is_empty() || position.has_initial_left()
         });
         self.ready = ready;
     }
@@ -512,5 +516,5 @@ impl Consumers {
 
 fn is_refiltered<B: BlockStorage>(consumer: &Consumer, store: &Store<B>) -> bool {
     let mut subjects = consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
-    subjects.any(|subject| !consumer.filter.matches(subject.name()))
+    consumer.position.has_initial_left() || subjects.any(|subject| !consumer.filter.matches(subject.name()))
 }

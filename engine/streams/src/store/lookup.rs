@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use super::files::BlockStorage;
-use super::filter::Filter;
 use super::long_lookups::LastMatch;
 use super::segment::Segment;
 use super::subjects::Subject;
@@ -95,24 +94,6 @@ impl<B: BlockStorage> Store<B> {
             }
         }
         Ok(self.next_from(seqs.start))
-    }
-
-    /// Returns the last sequence up to `up_to` of each matching subject, sorted. If there are more than `count_max`, it
-    /// returns any that exceed this number.
-    pub fn last_per_subject(&self, filter: &Filter, up_to: u64, count_max: usize) -> Vec<u64> {
-        let last_of = |subject| self.last_of(subject, up_to);
-        let (mut found, taken) = (Vec::new(), count_max.saturating_add(1));
-        if self.matches_all(filter) {
-            // The order of the IDs is that of memory, and close to that of the sequences.
-            found.extend(self.subjects_from(0).filter(|subject| subject.count > 0).filter_map(last_of).take(taken));
-        } else {
-            for one in filter.subjects() {
-                found.extend(self.subjects_matching(one).filter_map(last_of).take(taken));
-            }
-        }
-        found.sort_unstable();
-        found.dedup();
-        found
     }
 
     /// Returns the last message of a subject up to a sequence.

@@ -49,7 +49,7 @@ mod subjects;
 mod summary;
 mod tail;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

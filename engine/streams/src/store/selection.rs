@@ -7,7 +7,7 @@ use std::cell::OnceCell;
 
 use super::files::BlockStorage;
 use super::segment::Segment;
-use super::subjects::{Subject, SubjectId};
+use super::subjects::SubjectId;
 use super::work::{Step, SLOTS_PER_UNIT, STEP_WORK};
 use super::{Filter, Store};
 
@@ -63,11 +63,6 @@ impl Selection {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Iterates in the order of their names over the subjects that match one filter subject.
-    pub(super) fn subjects_matching<'a>(&'a self, filter: &'a [u8]) -> impl Iterator<Item = Subject<'a>> + 'a {
-        self.subjects.matching(filter, (&self.work, Step::UNLIMITED))
-    }
-
     /// Returns true if it is quick to tell that every stored message matches, as with the filter of a whole bucket.
     pub(super) fn matches_all(&self, filter: &Filter) -> bool {
         filter.is_all() || matches!(filter.subjects(), [only] if self.subjects.all_match(only))

@@ -119,7 +119,7 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
         }
         let mut last: Vec<u64> = last.into_values().collect();
         last.sort_unstable();
-        assert_eq!(store.last_per_subject(&filter, middle, usize::MAX), last, "{patterns:?}");
+        assert_eq!(last_per_subject(store, &filter, middle, usize::MAX), last, "{patterns:?}");
     }
     for time_ns in [0, middle as i64 * 10, middle as i64 * 10 + 1, i64::MAX] {
         let want = model.messages.iter().find(|(_, stored)| stored.time_ns >= time_ns).map(|(&seq, _)| seq);
@@ -540,4 +540,14 @@ impl BlockStorage for Disk {
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.0.list()
     }
+}
+
+pub(crate) fn last_per_subject(
+    store: &Store<impl BlockStorage>,
+    filter: &Filter,
+    up_to: u64,
+    count_max: usize,
+) -> Vec<u64> {
+    let mut search = LastPerSubject::default();
+    search.advance(store, filter, (up_to, count_max), Step::UNLIMITED).unwrap().iter().copied().collect()
 }

@@ -32,7 +32,7 @@ fn wildcards_cost_what_their_literal_tokens_select() {
         assert!(count == 4 && work < 1000, "{subject} took {work}");
         let (last, work) = measure(&store, || store.last_matching(subject.as_bytes()));
         assert!(last == expected.last().copied() && work < 1000, "{subject} took {work}");
-        let (lasts, work) = measure(&store, || store.last_per_subject(&filter, u64::MAX, usize::MAX));
+        let (lasts, work) = measure(&store, || last_per_subject(&store, &filter, u64::MAX, usize::MAX));
         assert!(lasts == expected && work < 1000, "{subject} took {work}");
     }
     // A broad filter costs no more where the first messages that are read give the answer.
@@ -43,7 +43,7 @@ fn wildcards_cost_what_their_literal_tokens_select() {
             store.next(&mut broad, 101),
             last,
             store.count(&mut broad, 5 * USERS - 9),
-            store.last_per_subject(&broad, u64::MAX, 9).len(),
+            last_per_subject(&store, &broad, u64::MAX, 9).len(),
         )
     });
     assert!(found == (Some(102), Some(5 * USERS), 5, 10) && work < 1000, "{found:?} took {work}");

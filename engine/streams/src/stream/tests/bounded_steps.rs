@@ -164,7 +164,7 @@ fn last_per_subject_start_is_found_in_steps() {
         let entry = harness.entry_for(json!({"create_consumer": {"name": "c", "config": config}}));
         assert_eq!(harness.commit_in_steps(entry, json!({})) > 1, is_long, "{filters:?}");
         let filter = Filter::new(filters.iter().map(|filter| filter.as_bytes()));
-        let expected = harness.stream.store().last_per_subject(&filter, u64::MAX, usize::MAX);
+        let expected = crate::store::tests::last_per_subject(harness.stream.store(), &filter, u64::MAX, usize::MAX);
         assert_eq!(harness.counts()[3], expected.len() as u64);
         let sent = harness.fetch(&json!({"batch": MESSAGES}).to_string());
         let seqs = sent.iter().map(|message| message.1.split('@').next().unwrap().rsplit('.').nth(3).unwrap());
@@ -279,4 +279,17 @@ fn consumers_share_a_step_and_all_get_their_turn() {
     }
     let sent = harness.sent();
     assert!(sent.len() == 30 && sent.iter().all(|message| message.1.contains(".1.3001.1.")), "{sent:?}");
+}
+
+#[test]
+fn last_per_subject_count_follows_removals_outside_a_changed_filter() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill_groups(20, 1, "");
+    for filter in ["a.*.0", "a.0.0"] {
+        let config = json!({"deliver_policy": "last_per_subject", "ack_policy": "explicit", "filter_subject": filter});
+        harness.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+    }
+    assert_eq!(harness.counts()[3], 20);
+    harness.command(json!({"delete_message": {"seq": MESSAGES, "no_erase": true}})).unwrap();
+    assert_eq!(harness.counts()[3], 19);
 }
