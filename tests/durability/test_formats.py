@@ -43,7 +43,7 @@ async def test_store_opens(fleet, version, name):
             await check(js, place)
         for place in PLACES if version >= 5 else ():
             await check_order(js, place)
-        if version >= 6:
+        if version >= 6 and not jetstream:
             await check_message_ids(js)
         if version >= 4 and not jetstream:
             await js.create_consumer("LARGE", "reader")

@@ -43,6 +43,7 @@ async def write_payload_file(js, folder):
 
 async def write_streams(fleet, count, jetstream, options, version):
     """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
+    has_page_files = version >= 6 and not jetstream  # Encrypted ones would add megabytes to the archive.
     cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
     await cluster.start(jetstream=jetstream).seed(num_replicas=count)
     async with cluster.client() as js:
@@ -51,10 +52,10 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "CHECKPOINT", count)
         if version >= 5:
             await write_order(js, "CHECKPOINT", count)
-        if version >= 6:
+        if has_page_files:
             await write_message_ids(js, count)
     cluster.stop(*cluster.names)
-    assert version < 6 or any(fleet.folder.rglob("*.pages"))
+    assert not has_page_files or any(fleet.folder.rglob("*.pages"))
     await cluster.start(jetstream=jetstream).check_serving()
     async with cluster.client() as js:
         await js.pull("ORDERS", "worker")
