@@ -549,5 +549,5 @@ pub(crate) fn last_per_subject(
     count_max: usize,
 ) -> Vec<u64> {
     let mut search = LastPerSubject::default();
-    search.advance(store, filter, (up_to, count_max), Step::UNLIMITED).unwrap().iter().copied().collect()
+    search.advance(store, filter, (up_to, count_max), super::Step::UNLIMITED).unwrap().iter().copied().collect()
 }

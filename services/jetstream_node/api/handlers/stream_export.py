@@ -6,7 +6,6 @@ from collections import defaultdict
 from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
-import trio
 
 from services.jetstream_node.api.handlers.request import Binary, Request
 from services.jetstream_node.backup.consumers import encode_saved_consumers
@@ -114,8 +113,7 @@ class ExportHandler:
         head: dict[str, object] = {"config": stream.encoded_config, "created": stream.created}
         # Positions come first, so that none is ahead of the state.
         if params.view == "consumers":
-            consumers = await store.query(group, queries.ConsumerStates())
-            head["consumers"] = await trio.to_thread.run_sync(encode_saved_consumers, consumers)
+            head["consumers"] = encode_saved_consumers(await store.query(group, queries.ConsumerStates()))
             head["sources"] = {str(each.index): each.seq for each in await store.query(group, queries.Sources())}
         head["state"] = (await store.query(group, queries.InfoRequest())).state
         return _Page(encode_json(head))

@@ -1,3 +1,5 @@
+//! Compares the chunks of pending messages with a simple model.
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
