@@ -422,8 +422,8 @@ impl Replica {
             matched += 1;
         }
         self.commit = self.commit.max(append.commit.min(matched));
-        // A matching append means that the leader has abandoned the snapshot.
-        self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming| incoming.busy);
+        // A matching append means that the leader has abandoned the snapshot. Only one that is being installed goes on.
+        self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming| incoming.busy && incoming.last);
         self.send(from, Message::AppendAccepted { matched, round: append.round }, ctx);
     }
 
