@@ -112,7 +112,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Estimates the bytes that a checkpoint writes.
     pub fn checkpoint_bytes(&self) -> u64 {
-        (self.subjects.saved_bytes().max(self.subjects.entries().len() * 32) + self.block_list_bytes + SLOTS_MAX) as u64
+        (self.subjects.saved_bytes().max(self.subjects.id_count() * 32) + self.block_list_bytes + SLOTS_MAX) as u64
     }
 
     /// Returns the size of the entries of all blocks but the last.
@@ -140,7 +140,7 @@ impl<B: BlockStorage> Store<B> {
 
     fn save_summaries(&self, out: &mut Writer<'_>) {
         let with_files = self.segments.iter().filter(|segment| segment.has_file());
-        let is_useful = self.slots_in_files() > self.subjects.entries().len() * SUMMARIZED_SLOTS_PER_SUBJECT_MIN;
+        let is_useful = self.slots_in_files() > self.subjects.id_count() * SUMMARIZED_SLOTS_PER_SUBJECT_MIN;
         if !is_useful || self.options.keeps_indexes || with_files.clone().any(|segment| segment.summary.is_none()) {
             return;
         }
@@ -155,7 +155,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     fn restore_summaries(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        for id in 0..self.subjects.entries().len() as u32 {
+        for id in 0..self.subjects.id_count() as u32 {
             self.subjects.set_totals(id, rest.u64()?, rest.u64()?, rest.u64()?);
         }
         for segment in self.segments.iter_mut().filter(|segment| segment.has_file()) {

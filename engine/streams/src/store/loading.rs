@@ -193,7 +193,7 @@ impl<B: BlockStorage> Store<B> {
                 self.sum_bytes();
                 return Err(cause.into());
             }
-            counted.resize(self.subjects.entries().len(), Counted::default());
+            counted.resize(self.subjects.id_count(), Counted::default());
             let segment = &mut self.segments[at];
             segment.count_totals();
             segment.relink(|id, seq| {
@@ -206,7 +206,7 @@ impl<B: BlockStorage> Store<B> {
                 segment.allow_eviction(&self.cache);
             }
         }
-        counted.resize(self.subjects.entries().len(), Counted::default());
+        counted.resize(self.subjects.id_count(), Counted::default());
         for (id, (first, last, count)) in (0..).zip(counted) {
             self.subjects.set_totals(id, first, last, count);
         }

@@ -45,6 +45,7 @@ mod seq_set;
 mod state_file;
 mod subject_names;
 mod subject_order;
+mod subject_table;
 mod subjects;
 mod summary;
 mod tail;

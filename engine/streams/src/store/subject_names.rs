@@ -1,7 +1,7 @@
 //! The name and the totals of each subject ID.
 //!
 //! Names are kept in pages that have the encoding of a state file. A name thus needs no allocation of its own, and a
-//! checkpoint shares the pages instead of copying them.
+//! checkpoint shares the pages instead of copying them. The totals are in the same pages, so growing never copies them all.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -31,46 +31,53 @@ pub(super) struct Entry {
 #[derive(Debug, Default)]
 struct Page {
     names: Arc<Vec<u8>>,
+    entries: Vec<Entry>,
     /// It still holds the name of a released ID.
     has_released: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct SubjectNames {
-    entries: Vec<Entry>,
     pages: Vec<Page>,
-    /// The capacity of all pages.
+    len: usize,
+    /// The capacity of the names in all pages.
     page_bytes: usize,
 }
 
 impl SubjectNames {
     /// Returns the number of IDs, including the unused ones.
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.len
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.pages.iter().flat_map(|page| &page.entries)
     }
 
     #[inline]
-    pub(super) fn entries(&self) -> &[Entry] {
-        &self.entries
+    pub(super) fn entry(&self, id: SubjectId) -> Option<&Entry> {
+        self.pages.get(id as usize / PAGE_IDS)?.entries.get(id as usize % PAGE_IDS)
     }
 
     #[inline]
     pub(super) fn entry_mut(&mut self, id: SubjectId) -> Option<&mut Entry> {
-        self.entries.get_mut(id as usize)
+        self.pages.get_mut(id as usize / PAGE_IDS)?.entries.get_mut(id as usize % PAGE_IDS)
     }
 
     /// Returns an empty name for an unknown ID.
     #[inline]
     pub(super) fn name(&self, id: SubjectId) -> &[u8] {
-        let Some(entry) = self.entries.get(id as usize) else { return &[] };
+        let Some(entry) = self.entry(id) else { return &[] };
         &self.pages[id as usize / PAGE_IDS].names[entry.offset as usize..][..entry.length.into()]
     }
 
     /// Gives a name the next ID.
     pub(super) fn push(&mut self, name: &[u8]) -> SubjectId {
-        let id = self.entries.len();
+        let id = self.len;
         if id.is_multiple_of(PAGE_IDS) {
-            self.pages.push(Page::default());
+            // The first page grows as needed, because most streams have few subjects.
+            let entries = Vec::with_capacity(if id == 0 { 0 } else { PAGE_IDS });
+            self.pages.push(Page { entries, ..Page::default() });
         }
         let offset = self.change_page(id / PAGE_IDS, |names| {
             let offset = push_name(names, name);
@@ -79,30 +86,32 @@ impl SubjectNames {
             }
             offset
         });
-        self.entries.push(Entry { offset, length: name.len() as u16, ..Entry::default() });
+        self.pages[id / PAGE_IDS].entries.push(Entry { offset, length: name.len() as u16, ..Entry::default() });
+        self.len += 1;
         id as SubjectId
     }
 
     /// Gives a name an unused ID.
     pub(super) fn replace(&mut self, id: SubjectId, name: &[u8]) {
-        let (id, length) = (id as usize, name.len() as u16);
-        let offset = self.entries[id].offset;
-        let old = std::mem::replace(&mut self.entries[id], Entry { offset, length, ..Entry::default() });
-        self.change_page(id / PAGE_IDS, |names| {
+        let (page, at, length) = (id as usize / PAGE_IDS, id as usize % PAGE_IDS, name.len() as u16);
+        let entries = &mut self.pages[page].entries;
+        let offset = entries[at].offset;
+        let old = std::mem::replace(&mut entries[at], Entry { offset, length, ..Entry::default() });
+        if length != old.length {
+            let later = entries[at + 1..].iter_mut();
+            later.for_each(|entry| entry.offset = entry.offset + u32::from(length) - u32::from(old.length));
+        }
+        self.change_page(page, |names| {
             let start = offset as usize;
             names[start - LENGTH_BYTES..start].copy_from_slice(&length.to_le_bytes());
             names.splice(start..start + usize::from(old.length), name.iter().copied());
         });
-        if length != old.length {
-            let later = self.entries[id + 1..].iter_mut().take(PAGE_IDS - 1 - id % PAGE_IDS);
-            later.for_each(|entry| entry.offset = entry.offset + u32::from(length) - u32::from(old.length));
-        }
     }
 
     /// Marks an ID as unused. It keeps its name until it is replaced or saved.
     pub(super) fn release(&mut self, id: SubjectId) {
-        self.entries[id as usize].is_released = true;
-        self.pages[id as usize / PAGE_IDS].has_released = true;
+        let page = &mut self.pages[id as usize / PAGE_IDS];
+        (page.entries[id as usize % PAGE_IDS].is_released, page.has_released) = (true, true);
     }
 
     fn change_page<T>(&mut self, page: usize, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
@@ -115,11 +124,11 @@ impl SubjectNames {
 
     /// Writes all names in ID order. An unused ID has an empty one.
     pub(super) fn save(&mut self, out: &mut Pieces) {
-        out.open().extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
-        for (page, entries) in self.pages.iter_mut().zip(self.entries.chunks_mut(PAGE_IDS)) {
+        out.open().extend_from_slice(&(self.len as u32).to_le_bytes());
+        for page in &mut self.pages {
             if std::mem::take(&mut page.has_released) {
                 let mut names = Vec::with_capacity(page.names.len());
-                for entry in entries {
+                for entry in &mut page.entries {
                     entry.length = if entry.is_released { 0 } else { entry.length };
                     entry.offset = push_name(&mut names, &page.names[entry.offset as usize..][..entry.length.into()]);
                 }
@@ -132,9 +141,8 @@ impl SubjectNames {
     }
 
     pub(super) fn restore(rest: &mut Reader<'_>) -> Option<Self> {
-        let (mut names, count) = (Self::default(), rest.u32()? as usize);
-        names.entries.reserve(count.min(rest.0.len() / LENGTH_BYTES));
-        for _ in 0..count {
+        let mut names = Self::default();
+        for _ in 0..rest.u32()? {
             let length = rest.u16()?;
             names.push(rest.bytes(length.into())?);
         }
@@ -147,7 +155,7 @@ impl SubjectNames {
     }
 
     pub(super) fn footprint_bytes(&self) -> usize {
-        self.page_bytes + self.entries.capacity() * size_of::<Entry>() + self.pages.capacity() * size_of::<Page>()
+        self.page_bytes + self.len * size_of::<Entry>() + self.pages.capacity() * size_of::<Page>()
     }
 }
 

@@ -4,7 +4,6 @@
 //! IDs of subjects without messages are recycled in batches. [`Subjects::epoch`] then changes, which invalidates caches
 //! keyed by ID.
 
-use hashbrown::HashTable;
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use natsfleet_core::subjects::subject;
 use std::borrow::BorrowMut;
@@ -12,6 +11,7 @@ use std::hash::BuildHasher;
 
 use super::subject_names::{Entry, SubjectNames};
 use super::subject_order::{literal_prefix, SubjectOrder, Walk};
+use super::subject_table::SubjectTable;
 use super::work::{Step, Work};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -46,8 +46,7 @@ impl<'a> Subject<'a> {
 /// All subjects of a stream.
 #[derive(Debug)]
 pub(super) struct Subjects {
-    /// IDs with 32 bits of their name's hash, so that resizing and probing need not read the names.
-    ids: HashTable<(u32, SubjectId)>,
+    ids: SubjectTable,
     order: SubjectOrder,
     names: SubjectNames,
     /// Reusable IDs, refilled from `released` in batches.
@@ -63,7 +62,7 @@ const RECYCLE_MIN: usize = 1024;
 impl Subjects {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            ids: HashTable::new(),
+            ids: SubjectTable::with_capacity(0),
             order: SubjectOrder::default(),
             names: SubjectNames::default(),
             free: Vec::new(),
@@ -87,15 +86,14 @@ impl Subjects {
     pub(super) fn restore(seed: u64, rest: &mut Reader<'_>) -> Option<Self> {
         let mut subjects = Self { names: SubjectNames::restore(rest)?, ..Self::new(seed) };
         let Self { ids, names, free, hash, .. } = &mut subjects;
-        ids.reserve(names.len(), |&(short_hash, _)| table_hash(short_hash));
+        *ids = SubjectTable::with_capacity(names.len());
         let all = 0..names.len() as SubjectId;
         for id in all.clone() {
             if names.name(id).is_empty() {
                 free.push(id);
                 continue;
             }
-            let short_hash = hash.hash_one(names.name(id)) as u32;
-            ids.insert_unique(table_hash(short_hash), (short_hash, id), |&(short_hash, _)| table_hash(short_hash));
+            ids.insert(hash.hash_one(names.name(id)) as u32, id);
         }
         subjects.order = SubjectOrder::new(all.filter(|&id| !names.name(id).is_empty()), names);
         Some(subjects)
@@ -108,8 +106,7 @@ impl Subjects {
 
     #[inline]
     fn find_hashed(&self, short_hash: u32, name: &[u8]) -> Option<SubjectId> {
-        let is_same = |&(other, id): &(u32, SubjectId)| other == short_hash && self.names.name(id) == name;
-        self.ids.find(table_hash(short_hash), is_same).map(|&(_, id)| id)
+        self.ids.find(short_hash, |id| self.names.name(id) == name)
     }
 
     /// Returns a subject's ID, assigning one if needed.
@@ -129,7 +126,7 @@ impl Subjects {
         }
         let reused = self.free.pop().inspect(|&id| self.names.replace(id, name));
         let id = reused.unwrap_or_else(|| self.names.push(name));
-        self.ids.insert_unique(table_hash(short_hash), (short_hash, id), |&(short_hash, _)| table_hash(short_hash));
+        self.ids.insert(short_hash, id);
         self.order.insert(id, &self.names);
         id
     }
@@ -142,7 +139,7 @@ impl Subjects {
 
     #[inline]
     pub(super) fn entry(&self, id: SubjectId) -> Option<&Entry> {
-        self.names.entries().get(id as usize)
+        self.names.entry(id)
     }
 
     #[inline]
@@ -163,8 +160,7 @@ impl Subjects {
     /// Removes a subject that has no messages left. Its ID still resolves until it is reused or a checkpoint is taken.
     pub(super) fn release(&mut self, id: SubjectId) {
         let short_hash = self.hash.hash_one(self.names.name(id)) as u32;
-        if let Ok(found) = self.ids.find_entry(table_hash(short_hash), |&(_, other)| other == id) {
-            found.remove();
+        if self.ids.remove(short_hash, id) {
             self.order.remove(id, &self.names);
             self.names.release(id);
             self.released.push(id);
@@ -175,8 +171,13 @@ impl Subjects {
         self.ids.len()
     }
 
-    /// Returns the totals of all IDs. Unused ones have a count of 0.
-    pub(super) fn entries(&self) -> &[Entry] {
+    /// Returns the number of IDs, including the unused ones.
+    pub(super) fn id_count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Iterates over the totals of all IDs. Unused ones have a count of 0.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.names.entries()
     }
 
@@ -226,20 +227,15 @@ impl Subjects {
         self.names.footprint_bytes()
             + self.order.footprint_bytes(self.len())
             + spare_ids * size_of::<SubjectId>()
-            + self.ids.allocation_size()
+            + self.ids.footprint_bytes()
     }
 
     /// Removes all subjects and frees their memory.
     pub(super) fn clear(&mut self) {
-        (self.ids, self.order, self.names, self.free, self.released) = Default::default();
+        (self.order, self.names, self.free, self.released) = Default::default();
+        self.ids = SubjectTable::with_capacity(0);
         self.epoch += 1;
     }
-}
-
-/// Spreads a 32-bit hash over 64 bits.
-#[inline]
-fn table_hash(short_hash: u32) -> u64 {
-    u64::from(short_hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 #[cfg(test)]
