@@ -15,7 +15,6 @@ from services.shared.system.jetstream_status import MetaClusterInfo, PeerInfo
 from services.shared.wire.json_text import encode_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
-_METRIC: Final = "$JS.EVENT.METRIC"
 _TYPE: Final = "io.nats.jetstream"
 
 
@@ -48,12 +47,11 @@ class Advisory(Struct, frozen=True, kw_only=True):
     subject: str
     kind: str
     payload: Mapping[str, object]
-    family: str = "advisory"
     account: str = ""
 
     def encode(self, *, advisory_id: str, timestamp: str, domain: str, in_system: bool = False) -> bytes:
         """Encode the advisory as JSON."""
-        head = {"type": f"{_TYPE}.{self.family}.v1.{self.kind}", "id": advisory_id, "timestamp": timestamp}
+        head = {"type": f"{_TYPE}.advisory.v1.{self.kind}", "id": advisory_id, "timestamp": timestamp}
         head |= {"account": self.account} if in_system else {}
         return encode_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
 
@@ -164,11 +162,6 @@ def consumer_pause(stream: str, consumer: str, *, paused: bool, pause_until: str
     )
 
 
-_MESSAGE_EVENTS: Final = {
-    "nak": ("MSG_NAKED", "nak", ("consumer_seq", "stream_seq", "deliveries")),
-    "terminated": ("MSG_TERMINATED", "terminated", ("consumer_seq", "stream_seq", "deliveries", "reason")),
-    "max_deliver": ("MAX_DELIVERIES", "max_deliver", ("stream_seq", "deliveries")),
-}
 _PIN_EVENTS: Final = {
     "pinned": ("PINNED", "consumer_group_pinned", ("group", "pinned_id")),
     "unpinned": ("UNPINNED", "consumer_group_unpinned", ("group", "reason")),
@@ -185,23 +178,12 @@ def from_notification(account: str, stream: str, notification: Notification) -> 
             payload={"stream": stream, "batch": notification.batch, "reason": notification.reason},
             account=account,
         )
-    origin = {"stream": stream, "consumer": consumer}
-    if event_type == "acknowledged":
-        keys = ("consumer_seq", "stream_seq", "ack_time", "deliveries")
-        return Advisory(
-            subject=f"{_METRIC}.CONSUMER.ACK.{stream}.{consumer}",
-            kind="consumer_ack",
-            family="metric",
-            payload=origin | {name: getattr(notification, name) for name in keys},
-        )
     if event_type == "resumed":
         return consumer_pause(stream, consumer, paused=False, pause_until=notification.pause_until)
-    if event_type in _PIN_EVENTS:
-        origin = {"account": account, **origin}
-    template = _MESSAGE_EVENTS.get(event_type) or _PIN_EVENTS.get(event_type)
-    if template is None:
+    if event_type not in _PIN_EVENTS:
         return None
-    event, kind, names = template
+    event, kind, names = _PIN_EVENTS[event_type]
+    origin = {"account": account, "stream": stream, "consumer": consumer}
     return Advisory(
         subject=f"{_PREFIX}.CONSUMER.{event}.{stream}.{consumer}",
         kind=kind,

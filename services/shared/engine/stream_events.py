@@ -129,7 +129,7 @@ NotificationKind: TypeAlias = Literal[
     "origin_lost_tail",
     "origin_restored",
 ]
-"""The type of a notification. Each names the fields that it sets.
+"""The type of a notification. Each names the fields that it sets. The stream worker sends the advisories of the first four.
 
 - `nak`: A client requested redelivery: `consumer`, `consumer_seq`, `stream_seq`, `deliveries`.
 - `terminated`: A message will not be redelivered: as `nak`, and an optional `reason`.

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::sync::Arc;
 
+use natsfleet_core::collections::hash::Rng;
 use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
@@ -88,6 +89,7 @@ pub(crate) struct Replicas {
     damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
     repairing: BTreeSet<u32>,
+    advisory_ids: Rng,
     /// The wall clock at the start of this iteration.
     now_ns: i64,
     /// Wall clock minus monotonic clock.
@@ -127,6 +129,7 @@ impl Replicas {
             busy: BTreeMap::new(),
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
+            advisory_ids: Rng::new(clock.wall_ns() as u64),
             now_ns: clock.wall_ns(),
             clock_offset_ns: clock.wall_ns(),
             clock,
@@ -293,6 +296,7 @@ impl Replicas {
             for (request_id, _) in &self.effects.responses {
                 replica.on_responded(*request_id);
             }
+            self.effects.send_message_advisories(replica.stream().setup(), &mut self.advisory_ids, self.now_ns);
         }
         self.report_usage();
         self.effects.propose.clear();

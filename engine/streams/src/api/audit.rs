@@ -73,7 +73,7 @@ impl AuditEncoder {
             requester.clone_into(&mut self.requester);
             self.client = encode_client(requester).unwrap_or_default();
         }
-        let id: [u8; ID_CHARS] = std::array::from_fn(|_| ID_ALPHABET[self.rng.below(62) as usize]);
+        let id = draw_advisory_id(&mut self.rng);
         let mut fields = Fields(out);
         fields.string(r#"{"type":"io.nats.jetstream.advisory.v1.api_audit","id":"#, &id);
         fields.time(r#","timestamp":"#, now_ns).string(r#","server":"#, self.server.as_bytes()).raw(r#","client":"#);
@@ -91,6 +91,11 @@ impl AuditEncoder {
         }
         fields.raw("}");
     }
+}
+
+/// Returns a random ID for an advisory.
+pub(super) fn draw_advisory_id(rng: &mut Rng) -> [u8; ID_CHARS] {
+    std::array::from_fn(|_| ID_ALPHABET[rng.below(62) as usize])
 }
 
 /// Returns the fields that are set, in nats-server's order.

@@ -12,6 +12,7 @@ mod consumer_state;
 mod context;
 mod effects;
 mod error;
+mod message_advisories;
 mod notifications;
 mod queries;
 

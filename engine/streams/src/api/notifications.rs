@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::encoding::is_default;
 
-/// The type of a notification. Each names the fields that it sets.
+/// The type of a notification. Each names the fields that it sets. The stream worker sends the advisories of the first four.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotificationKind {

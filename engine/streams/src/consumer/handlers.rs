@@ -286,7 +286,7 @@ impl Consumer {
         });
     }
 
-    /// Sends the control plane an advisory about a pending message. `reason` is empty if there is none.
+    /// Sends an advisory about a pending message. `reason` is empty if there is none.
     pub(super) fn emit_advisory(&self, kind: NotificationKind, entry: &PendingEntry, reason: &[u8], out: &mut Effects) {
         out.events.push(Notification {
             consumer_seq: entry.consumer_seq,

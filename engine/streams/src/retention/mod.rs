@@ -19,7 +19,7 @@ use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, StorageError, Store, SubjectId, Unreadable, STEP_WORK};
+use crate::store::{BlockStorage, StorageError, Store, SubjectId, Unreadable, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
 use holds::Holds;
 use removals::Removal;
@@ -268,6 +268,7 @@ impl<B: BlockStorage> Contents<B> {
             if let Some((consumer_seq, deliveries)) =
                 consumer.on_removed(seq).filter(|_| is_leader && reason != NO_ADVISORY)
             {
+                self.store.add_work(MESSAGE_WORK);
                 ctx.out.events.push(Notification {
                     consumer_seq,
                     stream_seq: seq,
