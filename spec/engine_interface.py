@@ -47,10 +47,11 @@ WRAPPERS = ("Box", "Arc", "In", "Out", "Py", "PyRefMut", "Bound", "PyResult", "R
 FOREIGN = {
     "CloseReason": ("services.shared.wire.close_reasons", "CloseReason"),
     "Permissions": (f"{PACKAGE}.native", "CompiledPermissions"),
+    "SavedPosition": (f"{PACKAGE}.native", "ConsumerPosition"),
     "Value": (f"{PACKAGE}.documents", "SourceJson"),
     **{name: (f"{PACKAGE}.documents", f"{name}Json") for name in (*MIRRORED_CONFIGS, "ConsumerState")},
 }
-"""The Python module and name of the types that `engine/py/src/convert.rs` converts by hand."""
+"""The Python module and name of the types that the bindings convert by hand."""
 ZEROS = {
     "int": "0",
     "float": "0.0",

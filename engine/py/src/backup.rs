@@ -1,10 +1,16 @@
 //! Backup archives for Python.
 
+use natsfleet_streams::api::SavedPosition;
 use natsfleet_streams::backup::{self, JoinSide, Summary};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use pyo3::IntoPyObjectExt;
 
-use crate::convert::Out;
+use crate::convert::{Converted, Out, ToPy};
+
+/// Other threads can run after each piece of this size.
+const PIECE_BYTES: usize = 1 << 20;
 
 fn value_error(error: backup::Malformed) -> PyErr {
     PyValueError::new_err(error.0)
@@ -35,6 +41,27 @@ impl FileStoreReader {
 
     fn convert(&mut self, block: &[u8]) -> PyResult<Vec<u8>> {
         self.0.convert(block).map_err(value_error)
+    }
+}
+
+/// A consumer's position for a backup. It takes about 60 bytes for each unacknowledged message.
+#[pyclass]
+struct ConsumerPosition(Option<SavedPosition>);
+
+#[pymethods]
+impl ConsumerPosition {
+    /// Returns the JSON in pieces and frees the position, while other threads run. A second call raises ValueError.
+    fn take_json(&mut self, py: Python<'_>) -> PyResult<Vec<Py<PyBytes>>> {
+        let position = self.0.take().ok_or_else(|| PyValueError::new_err("the position was taken"))?;
+        let json = py.detach(move || serde_json::to_vec(&position));
+        let json = json.map_err(|error| PyValueError::new_err(error.to_string()))?;
+        Ok(json.chunks(PIECE_BYTES).map(|piece| PyBytes::new(py, py.detach(|| piece)).unbind()).collect())
+    }
+}
+
+impl ToPy for SavedPosition {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> {
+        ConsumerPosition(Some(self.clone())).into_bound_py_any(py)
     }
 }
 
@@ -106,6 +133,7 @@ fn drop_origin_identities(entries: &[u8]) -> Vec<u8> {
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<FileStoreReader>()?;
+    module.add_class::<ConsumerPosition>()?;
     module.add_class::<SequenceSet>()?;
     module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;
     module.add_function(wrap_pyfunction!(drop_origin_identities, module)?)?;

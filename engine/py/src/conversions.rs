@@ -387,7 +387,7 @@ impl FromPy for queries::Query {
         "Consumer" => fields!(value, Self::Consumer { name }),
         "Consumers" => fields!(value, Self::Consumers { names }),
         "ConsumerDefinitions" => fields!(value, Self::ConsumerDefinitions { after, limit }),
-        "ConsumerStates" => fields!(value, Self::ConsumerStates {  }),
+        "ConsumerStates" => fields!(value, Self::ConsumerStates { after, limit }),
         "Sequences" => fields!(value, Self::Sequences { first, last, limit }),
         "Sources" => fields!(value, Self::Sources { like }),
         other => return Err(unknown_variant("Query", other)),

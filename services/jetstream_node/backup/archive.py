@@ -37,7 +37,7 @@ def encode_entry(name: str, payload: bytes, *, seq: int = 0, time_ns: int = 0, h
     """Encode an entry. For a message, `name` is the subject, with surrogate escapes for bytes that are not UTF-8."""
     name_bytes = name.encode(errors="surrogateescape")
     numbers = (len(name_bytes), time_ns << 1 ^ time_ns >> 63, seq, len(headers), len(payload))
-    return b"".join(map(_encode_varint, numbers)) + name_bytes + headers + payload
+    return b"".join([*map(_encode_varint, numbers), name_bytes, headers, payload])
 
 
 def _encode_varint(number: int) -> bytes:

@@ -108,19 +108,30 @@ class PositionStep(msgspec.Struct, frozen=True, tag="set_state"):
 RestoreStep: TypeAlias = CreateStep | PositionStep
 
 
-def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, msgspec.Raw]:
-    """Encode each consumer as a `SavedConsumer`, except for the temporary ones of mirrors and sources."""
+def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, bytes]:
+    """Encode each consumer as a `SavedConsumer`, except for the temporary ones of mirrors and sources.
+
+    This and the next two functions copy positions only with `bytes.join`, which lets other threads run.
+    """
     return {
-        consumer.name: msgspec.Raw(encode_json({"config": encode_config(config), "state": msgspec.Raw(consumer.state)}))
+        consumer.name: b"".join(
+            [b'{"config":', encode_json(encode_config(config)), b',"state":', *consumer.state.take_json(), b"}"]
+        )
         for consumer in consumers
         if not (config := decode_consumer_config(consumer.config)).direct
     }
 
 
-def encode_archive_head(state: StreamState, consumers: list[ConsumerBackup]) -> bytes:
+def encode_archive_head(state: StreamState, saved: Mapping[str, bytes]) -> bytes:
     """Encode the entries that precede the messages."""
-    heads = [encode_entry(CONSUMERS + name, bytes(saved)) for name, saved in encode_saved_consumers(consumers).items()]
-    return MAGIC + encode_entry(STATE, encode_json(replace(state, consumer_count=len(heads)))) + b"".join(heads)
+    heads = [encode_entry(CONSUMERS + name, consumer) for name, consumer in saved.items()]
+    return b"".join([MAGIC, encode_entry(STATE, encode_json(replace(state, consumer_count=len(heads)))), *heads])
+
+
+def add_saved_consumers(head: bytes, saved: Mapping[str, bytes]) -> bytes:
+    """Add the field `consumers` to an encoded JSON object that has other fields."""
+    members = [part for name, consumer in saved.items() for part in (b",", encode_json(name), b":", consumer)]
+    return b"".join([head[:-1], b',"consumers":{', *members[1:], b"}}"])
 
 
 def build_position_step(name: str, state: ConsumerState) -> PositionStep:

@@ -11,6 +11,7 @@ import msgspec
 import trio
 
 from services.jetstream_node.backup.archive import END, encode_entry
+from services.jetstream_node.backup.consumer_reader import read_saved_consumers
 from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.backup.reader import Backup, StreamBounds, open_backup, split_batches
@@ -22,7 +23,6 @@ from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
 from services.jetstream_node.transport.tags import BACKUP_TAG
-from services.shared.engine import queries
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Subscription
 from services.shared.engine.native import S2Session
@@ -177,9 +177,8 @@ class BackupTransfers:
     async def _generate_archive(self, stream: Stream, state: StreamState, *, consumers: bool) -> AsyncIterator[bytes]:
         """Yield the compressed archive incrementally."""
         compressor = S2Session("s2_fast")
-        views = await self._store.query(stream.group, queries.ConsumerStates()) if consumers else []
-        # The head of a stream with a million unacknowledged messages has 60 MB.
-        head = await trio.to_thread.run_sync(encode_archive_head, state, views)
+        saved = await read_saved_consumers(self._store, stream.group) if consumers else {}
+        head = await trio.to_thread.run_sync(encode_archive_head, state, saved)
         for start in range(0, len(head), CHUNK_BYTES):
             yield compressor.compress(head[start : start + CHUNK_BYTES])
             await trio.lowlevel.checkpoint()

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import msgspec
 
 from services.jetstream_node.backup.archive import END
-from services.jetstream_node.backup.consumers import encode_archive_head
+from services.jetstream_node.backup.consumers import encode_archive_head, encode_saved_consumers
 from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
@@ -184,7 +184,7 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
     directory = target / _file_name(owner) / _file_name(info.config.name)
     directory.mkdir(parents=True, mode=0o700)
     with (directory / "stream.tar.s2").open("wb") as archive:
-        archive.write(compressor.compress(encode_archive_head(info.state, store.consumers())))
+        archive.write(compressor.compress(encode_archive_head(info.state, encode_saved_consumers(store.consumers()))))
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.

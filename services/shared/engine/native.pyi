@@ -48,6 +48,7 @@ from services.shared.wire.close_reasons import CloseReason
 __all__ = [
     "AuditEncoder",
     "CompiledPermissions",
+    "ConsumerPosition",
     "FileStoreReader",
     "ForwardingEngine",
     "Imports",
@@ -110,6 +111,12 @@ class FileStoreReader:
     def read_index(self, file: bytes) -> None: ...
     def last_seq(self) -> int: ...
     def convert(self, block: bytes) -> bytes: ...
+
+@final
+class ConsumerPosition:
+    """A consumer's position for a backup. It takes about 60 bytes for each unacknowledged message."""
+    def take_json(self) -> list[bytes]:
+        """Returns the JSON in pieces and frees the position, while other threads run. A second call raises ValueError."""
 
 @final
 class SequenceSet:

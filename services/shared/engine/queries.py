@@ -8,7 +8,8 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct, field
 
-from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson, SourceJson, StreamConfigJson
+from services.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
+from services.shared.engine.native import ConsumerPosition
 
 
 class ApiError(Struct, frozen=True):
@@ -36,7 +37,7 @@ class ConsumerBackup(Struct, frozen=True):
 
     name: str
     config: ConsumerConfigJson
-    state: ConsumerStateJson
+    state: ConsumerPosition
 
 
 class ConsumerDefinition(Struct, frozen=True):
@@ -196,7 +197,10 @@ class ConsumerDefinitions(Query[list[ConsumerDefinition]], frozen=True):
 
 
 class ConsumerStates(Query[list[ConsumerBackup]], frozen=True):
-    """Gets every consumer with its pending messages, for a backup."""
+    """Gets consumers with their pending messages, for a backup: in name order, starting after the name `after`."""
+
+    after: str = ""
+    limit: int | None = None
 
 
 class Sequences(Query[bytes], frozen=True):

@@ -44,10 +44,11 @@ pub fn record_start(message: &Message<'_>) -> Vec<u8> {
 
 /// Describes the positions of a stream's consumers.
 pub fn consumer_states(stream: &mut Stream<impl BlockStorage>) -> String {
-    let Ok(QueryReply::ConsumerStates(mut backups)) = stream.query(Query::ConsumerStates {}, 0) else {
+    let Ok(QueryReply::ConsumerStates(backups)) =
+        stream.query(Query::ConsumerStates { after: String::new(), limit: None }, 0)
+    else {
         return String::new();
     };
-    backups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     backups.iter().map(|backup| format!("\n    {} {}", backup.name, json!(backup.state))).collect()
 }
 

@@ -285,7 +285,7 @@ impl Clients {
             }
             13..16 => json!({"reset": {"name": name, "seq": if rng.percent(50) { moment.draw_seq(rng) } else { 0 }}}),
             16..18 => {
-                let backups = query(reference, Query::ConsumerStates {});
+                let backups = query(reference, Query::ConsumerStates { after: String::new(), limit: None });
                 let mut states = backups.as_array().into_iter().flatten().map(|backup| &backup["state"]);
                 let Some(state) = states.nth(rng.below(2)) else { return };
                 self.restored.insert(name.clone());
@@ -434,7 +434,7 @@ fn flow_control_request(reply: &str, headers: &[u8]) -> Option<String> {
 /// Fails if the log still has a delivery pending whose ack was confirmed. `subject` starts with the stream's name.
 fn check_confirmed(subject: &str, reference: &mut Reference) -> Result<(), String> {
     let [_, name, _, seq, consumer_seq, ..] = subject.split('.').collect::<Vec<_>>()[..] else { return Ok(()) };
-    let backups = query(reference, Query::ConsumerStates {});
+    let backups = query(reference, Query::ConsumerStates { after: String::new(), limit: None });
     let backup = backups.as_array().into_iter().flatten().find(|backup| backup["name"] == name);
     let is_pending = |backup: &&Value| {
         // A backup lists a dead letter as pending, without a time.

@@ -1,8 +1,9 @@
 //! A consumer's position in the JSON form of nats-server's backups. Log records and RPCs carry it too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// A consumer sequence and its stream sequence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +35,16 @@ pub struct ConsumerState {
     /// ignores this one repeats messages instead of losing any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ordered: Option<Box<OrderedState>>,
+}
+
+/// A state that is cheap to pass to the thread that encodes it.
+#[derive(Debug, Clone)]
+pub struct SavedPosition(pub(crate) Arc<ConsumerState>);
+
+impl Serialize for SavedPosition {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        ConsumerState::serialize(&self.0, serializer)
+    }
 }
 
 /// The exact state of a consumer that is ordered by key.

@@ -23,7 +23,7 @@ pub use commands::{
 pub(crate) use config::compile_transform;
 pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, StreamSetup, TransformConfig};
 pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
-pub use consumer_state::ConsumerState;
+pub use consumer_state::{ConsumerState, SavedPosition};
 pub(crate) use consumer_state::{OrderedState, PendingMessage, SequencePair};
 pub use context::CLOCK_STEP_NS;
 pub(crate) use context::{ClockStep, StreamContext};

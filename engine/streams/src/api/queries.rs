@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApiError, ConsumerConfig, ConsumerState, StreamConfig};
+use super::{ApiError, ConsumerConfig, SavedPosition, StreamConfig};
 use crate::encoding::is_default;
 
 /// A read of a stream's local replica.
@@ -42,8 +42,13 @@ pub enum Query {
         after: String,
         limit: usize,
     },
-    /// Gets every consumer with its pending messages, for a backup.
-    ConsumerStates {},
+    /// Gets consumers with their pending messages, for a backup: in name order, starting after the name `after`.
+    ConsumerStates {
+        #[serde(default)]
+        after: String,
+        #[serde(default)]
+        limit: Option<usize>,
+    },
     /// Gets up to `limit` of the stored sequences from `first` to `last`, as an encoded `SequenceSet`.
     Sequences {
         first: u64,
@@ -247,7 +252,7 @@ pub struct ConsumerDefinition {
 pub struct ConsumerBackup {
     pub name: String,
     pub config: ConsumerConfig,
-    pub state: ConsumerState,
+    pub state: SavedPosition,
 }
 
 /// The progress of a mirror or source.

@@ -50,6 +50,7 @@ pub(crate) use pending::PENDING_VISITS;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
 pub(crate) use start::InitialSearch;
+pub(crate) use state::StateDraft;
 
 use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};

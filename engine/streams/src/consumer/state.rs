@@ -6,31 +6,43 @@ use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
 use crate::api::{ConsumerState, OrderedState, PendingMessage};
 use crate::formats::Format;
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Step, Store, Unfinished};
+
+/// A consumer's state for a backup, as far as it is collected. No entry may be applied until it is complete.
+#[derive(Debug, Default)]
+pub(crate) struct StateDraft {
+    state: ConsumerState,
+    /// The pending messages before this sequence are listed.
+    next_seq: u64,
+}
 
 impl Consumer {
-    pub(crate) fn state(&self) -> ConsumerState {
+    /// Does one step of collecting the state, and returns it after the last one.
+    pub(crate) fn collect_state<B: BlockStorage>(
+        &self,
+        draft: &mut StateDraft,
+        store: &Store<B>,
+        step: Step,
+    ) -> Result<ConsumerState, Unfinished> {
         let position = &self.position;
-        let pending = |entry: PendingEntry| {
-            // The backup format has no NAK delay. It dates the delivery so that the ack wait ends with the delay.
-            let shift_ns = if entry.delay_ns > 0 { entry.delay_ns - self.config.ack_wait } else { 0 };
-            (
-                entry.seq,
-                PendingMessage { sequence: entry.consumer_seq, timestamp: entry.sent_ns.saturating_add(shift_ns) },
-            )
-        };
         // Only the log says which messages an ordered consumer has passed over.
         let is_saved = |entry: &PendingEntry| !self.is_ordered() || entry.is_committed();
-        let repeated = position.pending.iter().filter(is_saved).filter(|entry| entry.attempts > 1);
-        let exhausted =
-            position.exhausted.iter().map(|seq| (*seq, u32::try_from(self.config.max_deliver).unwrap_or(1)));
-        ConsumerState {
-            delivered: if self.is_ordered() { position.committed } else { position.delivered },
-            ack_floor: if self.is_ordered() { position.reported_ack_floor() } else { position.ack_floor },
-            pending: position.pending.iter().filter(is_saved).map(pending).collect(),
-            redelivered: repeated.map(|entry| (entry.seq, entry.attempts - 1)).chain(exhausted).collect(),
-            ordered: None,
+        for entry in position.pending.iter_from(draft.next_seq).filter(is_saved) {
+            store.check_step(step)?;
+            store.add_work(2);
+            // The backup format has no NAK delay. It dates the delivery so that the ack wait ends with the delay.
+            let shift_ns = if entry.delay_ns > 0 { entry.delay_ns - self.config.ack_wait } else { 0 };
+            let timestamp = entry.sent_ns.saturating_add(shift_ns);
+            draft.state.pending.insert(entry.seq, PendingMessage { sequence: entry.consumer_seq, timestamp });
+            draft.state.redelivered.extend((entry.attempts > 1).then(|| (entry.seq, entry.attempts - 1)));
+            draft.next_seq = entry.seq + 1;
         }
+        let mut state = std::mem::take(draft).state;
+        let deliveries = u32::try_from(self.config.max_deliver).unwrap_or(1);
+        state.redelivered.extend(position.exhausted.iter().map(|seq| (*seq, deliveries)));
+        state.delivered = if self.is_ordered() { position.committed } else { position.delivered };
+        state.ack_floor = if self.is_ordered() { position.reported_ack_floor() } else { position.ack_floor };
+        Ok(state)
     }
 
     /// Completes `state` with the messages that were passed over, if there are any.

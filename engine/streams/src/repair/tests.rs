@@ -252,7 +252,9 @@ impl Group {
 
 /// Returns what the consumer has delivered, if there is one.
 fn position<B: BlockStorage>(stream: &mut Stream<B>) -> Value {
-    json!(stream.query(Query::ConsumerStates {}, 0).unwrap())[0]["state"]["delivered"].clone()
+    json!(stream.query(Query::ConsumerStates { after: String::new(), limit: None }, 0).unwrap())[0]["state"]
+        ["delivered"]
+        .clone()
 }
 
 fn content<B: BlockStorage>(stream: &mut Stream<B>) -> Vec<u8> {

@@ -27,6 +27,7 @@ mod block_plans;
 mod checkpoint;
 mod command_records;
 mod commands;
+mod consumer_backups;
 mod consumer_commands;
 mod digest;
 mod dispatch;

@@ -2,13 +2,11 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
+use super::consumer_backups::ConsumerBackups;
 use super::reads::Lookup;
 use super::Stream;
-use crate::api::{
-    ApiError, ConsumerBackup, ConsumerView, Effects, Query, QueryReply, StalledConsumer, Stalls, StreamState,
-};
+use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StalledConsumer, Stalls, StreamState};
 use crate::backup::{push_entries, Sequences};
-use crate::consumer::Consumer;
 use crate::query::{stream_state, GetRequest, InfoDetails};
 use crate::store::{BlockStorage, Message, Unreadable};
 
@@ -28,14 +26,8 @@ impl<B: BlockStorage> Stream<B> {
                 QueryReply::Sequences(Sequences::of_store(self.contents.store(), first, last, limit).encode())
             }
             Query::Sources { like } => QueryReply::Sources(self.sourcing.views(like.as_ref(), now_ns)),
-            Query::ConsumerStates {} => {
-                let back_up = |consumer: &mut Consumer| {
-                    let mut state = consumer.state();
-                    self.dead_letters.outbox().extend_backup(&consumer.name, &mut state);
-                    let state = consumer.with_passed_over(state);
-                    ConsumerBackup { name: consumer.name.clone(), config: consumer.config.clone(), state }
-                };
-                QueryReply::ConsumerStates(self.contents.consumers_mut().iter_mut().map(back_up).collect())
+            Query::ConsumerStates { after, limit } => {
+                self.finish_lookup(Lookup::Consumers(ConsumerBackups::new(after, limit)))?
             }
             Query::Consumer { name } => {
                 let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);

@@ -1,10 +1,11 @@
-//! Gets and stream info, which continue over several steps if they are long (ADR-0062).
+//! Gets, stream info and the consumers of a backup, which continue over several steps if they are long (ADR-0062).
 //!
 //! No entry is applied while a read is unfinished, so its answer describes one moment. No read starts while an entry waits,
 //! so reads and entries take turns.
 
 use std::collections::VecDeque;
 
+use super::consumer_backups::ConsumerBackups;
 use super::Stream;
 use crate::api::{ApiError, Effects, InfoRequest, Query, QueryReply, StreamView};
 use crate::entry::InboundMessage;
@@ -30,6 +31,7 @@ pub struct QueryAnswer {
 pub(super) enum Lookup {
     Info(InfoRequest, InfoDetails),
     Message(GetRequest, MessageSearch),
+    Consumers(ConsumerBackups),
 }
 
 /// A copy of a direct get request, with the progress of its answer.
@@ -84,6 +86,7 @@ impl<B: BlockStorage> Stream<B> {
                     Err(error) => return Some(Err(error)),
                 }
             }
+            Query::ConsumerStates { after, limit } => Lookup::Consumers(ConsumerBackups::new(after, limit)),
             _ => return Some(self.query(query, now_ns)),
         };
         let result = self.advance_lookup(&mut lookup, self.begin_read()).ok();
@@ -118,6 +121,7 @@ impl<B: BlockStorage> Stream<B> {
             Lookup::Message(request, search) => {
                 Ok(search.answer(self.contents.store_mut(), request, step)?.map(QueryReply::Message))
             }
+            Lookup::Consumers(page) => Ok(Ok(QueryReply::ConsumerStates(page.advance(self, step)?))),
         }
     }
 

@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from services.jetstream_node.api.handlers.request import Binary, Request
-from services.jetstream_node.backup.consumers import encode_saved_consumers
+from services.jetstream_node.backup.consumer_reader import encode_export, read_saved_consumers
 from services.jetstream_node.backup.reader import BATCH_BYTES
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -112,8 +112,8 @@ class ExportHandler:
             return _Page(await store.query(group, queries.Sequences(params.first, params.last, SEQUENCES_PER_PAGE)))
         head: dict[str, object] = {"config": stream.encoded_config, "created": stream.created}
         # Positions come first, so that none is ahead of the state.
-        if params.view == "consumers":
-            head["consumers"] = encode_saved_consumers(await store.query(group, queries.ConsumerStates()))
+        saved = await read_saved_consumers(store, group) if params.view == "consumers" else None
+        if saved is not None:
             head["sources"] = {str(each.index): each.seq for each in await store.query(group, queries.Sources())}
         head["state"] = (await store.query(group, queries.InfoRequest())).state
-        return _Page(encode_json(head))
+        return _Page(encode_json(head) if saved is None else await encode_export(encode_json(head), saved))

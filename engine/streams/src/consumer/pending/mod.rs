@@ -286,6 +286,10 @@ impl Pending {
         self.chunks.iter().flat_map(Chunk::iter)
     }
 
+    pub(super) fn iter_from(&self, seq: u64) -> impl Iterator<Item = PendingEntry> + '_ {
+        self.chunks.range(self.chunk_of(seq)..).flat_map(Chunk::iter).skip_while(move |entry| entry.seq < seq)
+    }
+
     #[inline]
     pub(super) fn first(&self) -> Option<PendingEntry> {
         self.chunks.front()?.first()

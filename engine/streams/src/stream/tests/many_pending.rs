@@ -149,3 +149,22 @@ fn new_ack_wait_moves_timers_in_steps() {
     harness.run_in_steps();
     assert_eq!(harness.deliveries().len() as u64, MESSAGES);
 }
+
+#[test]
+fn backup_is_collected_in_steps_and_pages() {
+    let (mut harness, sent) = unacknowledged("explicit");
+    harness.add_consumer("d", "", "explicit");
+    harness.ack(&sent[1], "+ACK");
+    let whole = harness.query(json!({"consumer_states": {}}));
+    assert_eq!(whole[0]["state"]["pending"].as_object().unwrap().len(), MESSAGES as usize - 1);
+
+    let query = serde_json::from_value(json!({"consumer_states": {"limit": 1}})).unwrap();
+    harness.visit_at_most(STEP_VISITS_MAX, |harness| assert!(harness.stream.start_query(query, 1, 0).is_none()));
+    while harness.stream.is_reading() {
+        harness.visit_at_most(STEP_VISITS_MAX, |Harness { stream, out, .. }| {
+            stream.continue_applying(stream.store().begin_step(STEP), out)
+        });
+    }
+    assert_eq!(json!(harness.stream.take_answers().remove(0).result.unwrap()), json!([whole[0]]));
+    assert_eq!(harness.query(json!({"consumer_states": {"after": "c"}})), json!([whole[1]]));
+}

@@ -246,6 +246,7 @@ fn check(shape: Shape) {
             "{shape:?}, {operation:?}: {small:?} {large:?}"
         );
     }
+    measure(&logs[1], &Operation::Query(json!({"consumer_states": {}})));
     // These filters may have to visit every subject, so only their steps are checked.
     for operation in ["a.*.*.7", "a.*.>"].into_iter().flat_map(filtered_operations) {
         measure(&logs[1], &operation);
