@@ -12,6 +12,8 @@ from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import SetLimits, StorageLimits
+from services.shared.subjects.tokens import overlap
+from services.shared.subjects.transform import local_filter
 from services.shared.telemetry.log import About, Logger
 
 
@@ -24,6 +26,10 @@ def update_accounts(accounts: dict[int, Account], options: Options, numbers: Acc
             accounts[account_id].limits = limits
         else:
             accounts[account_id] = Account(name, account_id, is_system=name == system, limits=limits)
+    for each in options.accounts:
+        account = accounts[numbers.number(each.name)]
+        imported = [] if account.limits or account.is_system else [local_filter(one.to) for one in each.service_imports]
+        account.imported_api = tuple(subject for subject in imported if overlap(subject, "$JS.>"))
 
 
 def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> None:

@@ -95,6 +95,7 @@ class Account:
         "_pending_subjects",
         "_subjects",
         "errors",
+        "imported_api",
         "is_system",
         "limits",
         "name",
@@ -111,6 +112,8 @@ class Account:
         self.number = number
         self.is_system = is_system
         self.limits = limits
+        self.imported_api: tuple[str, ...] = ()
+        """The filters of the API subjects that another account answers, if this one has no JetStream."""
         self.streams: dict[str, Stream] = {}
         self.totals = StreamTotals()
         self.pending: dict[str, StreamConfig] = {}

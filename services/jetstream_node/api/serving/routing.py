@@ -130,7 +130,8 @@ class RequestRouter:
                 continue
             if was_leaderless and endpoint.fails_after_election:
                 raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
-            return stream is None or await self._wait_serving(stream)
+            # The streams of an account without JetStream are never served, and the dispatcher says why.
+            return stream is None or account.limits is None or await self._wait_serving(stream)
 
     async def _wait_serving(self, stream: Stream) -> bool:
         """Wait until this node serves the stream. Return False if the stream has moved to other nodes instead."""

@@ -41,6 +41,7 @@ from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import REQUEST_TAG, Subscription
 from services.shared.engine.native import StreamWorker
+from services.shared.subjects.tokens import matches
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.telemetry.boundary import Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
@@ -180,6 +181,8 @@ class ApiServer:
             return None
         if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
             return None  # duplicate: also delivered in the requester's account
+        if account.imported_api and any(matches(imported, subject) for imported in account.imported_api):
+            return None  # the exporting account answers
         tokens = subject[len(prefix) :].split(".")
         if account.is_system and tokens[: len(BACKUP_TOKENS)] == BACKUP_TOKENS:
             return self._backup_access.match(account, tokens[len(BACKUP_TOKENS) :], event)
