@@ -106,6 +106,16 @@ tests:
             exp_annotations: {summary: "Stream APP > ORDERS has fewer current replicas than configured.", runbook: "docs/runbook.md#streamunderreplicated"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_stream_move_blocked{instance="n1:8222", account="APP", stream="ORDERS"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetStreamMoveBlocked, eval_time: 19m}
+      - alertname: NatsfleetStreamMoveBlocked
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "APP", stream: "ORDERS"}
+            exp_annotations: {summary: "The move of stream APP > ORDERS waits for a server.", runbook: "docs/runbook.md#streammoveblocked"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_stream_replica_lag_entries{instance="n1:8222", account="APP", stream="ORDERS", replica="n2"}', values: 9x20 5000x40}
     alert_rule_test:
       - {alertname: NatsfleetReplicaLagging, eval_time: 19m}

@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has fewer current replicas than configured."
           runbook: docs/runbook.md#streamunderreplicated
+      - alert: NatsfleetStreamMoveBlocked
+        expr: max by (account, stream) (natsfleet_stream_move_blocked) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The move of stream {{ $labels.account }} > {{ $labels.stream }} waits for a server."
+          runbook: docs/runbook.md#streammoveblocked
       - alert: NatsfleetReplicaLagging
         expr: max by (account, stream, replica) (natsfleet_stream_replica_lag_entries) > 1000
         for: 5m

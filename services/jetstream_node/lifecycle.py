@@ -62,7 +62,7 @@ class JetStreamNode:
         self._expected_nodes = expected_nodes
         self._coordinator = RpcCoordinator(core.rpc, core.nodes, core.info_builder, core.publisher.advise)
         self._leader_tasks = MetaLeaderTasks(
-            api.assigner, core.meta.machine, core.store, core.publisher, core.info_builder.context
+            api.assigner, api.mover, core.meta.machine, core.store, core.publisher, core.info_builder.context
         )
         resources = core.resources
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
@@ -124,6 +124,7 @@ class JetStreamNode:
             )
         if not core.settings.standalone:
             nursery.start_soon(core.usage.run, name="usage")
+            nursery.start_soon(self._leader_tasks.keep_repairing, core.nodes, core.leaders, name="placement")
         nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(self._keep_files, name="files")
@@ -252,7 +253,7 @@ class JetStreamNode:
         await self._leader_tasks.take_over()
 
     async def on_admitted(self) -> None:
-        await self._leader_tasks.add_missing_replicas()
+        await self._leader_tasks.repair_placement()
 
     def on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()

@@ -17,6 +17,7 @@ from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.api.serving.backup_access import BackupAccess
 from services.jetstream_node.api.serving.claims import ApiClaims
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
@@ -107,6 +108,7 @@ class Api(Struct, frozen=True, kw_only=True):
     router: RequestRouter
     dispatcher: ApiDispatcher
     assigner: StreamAssigner
+    mover: StreamMover
     backups: BackupTransfers
     backup_access: BackupAccess
 
@@ -204,6 +206,8 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         system_account=system.name if system else "",
         name_of=nodes.name_of,
         cluster_of=nodes.cluster_of,
+        is_online=nodes.is_online,
+        list_removed=lambda: meta.machine.removed,
     )
     info_builder = InfoBuilder(
         store,
@@ -251,6 +255,7 @@ def build_api(core: Core) -> Api:
         core.meta.machine, core.nodes, standalone=settings.standalone, unique_tag=settings.options.unique_tag
     )
     assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise)
+    mover = StreamMover(assigner, core.meta.machine, selector, core.nodes, core.rpc, core.registry)
     capacity = Capacity(core.registry, settings)
     backups = BackupTransfers(
         store,
@@ -264,7 +269,7 @@ def build_api(core: Core) -> Api:
         has_gateway=core.nodes.local.has_gateway,
     )
     handlers = Handlers(
-        StreamHandlers(store, assigner, core.rpc, core.info_builder, capacity, settings),
+        StreamHandlers(store, assigner, mover, core.rpc, core.info_builder, capacity, settings),
         ConsumerHandlers(
             core.lifecycle,
             store,
@@ -276,7 +281,7 @@ def build_api(core: Core) -> Api:
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),
         ),
-        ClusterHandlers(core.reconciler, core.meta, assigner, core.registry, core.nodes, settings),
+        ClusterHandlers(core.reconciler, core.meta, assigner, mover, core.registry, core.nodes, settings),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
         ImportHandler(store, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),
@@ -300,7 +305,13 @@ def build_api(core: Core) -> Api:
         backup_access=access,
     )
     return Api(
-        server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups, backup_access=access
+        server=server,
+        router=router,
+        dispatcher=dispatcher,
+        assigner=assigner,
+        mover=mover,
+        backups=backups,
+        backup_access=access,
     )
 
 
@@ -327,7 +338,7 @@ def build_monitoring(
         core.publisher.system,
         info,
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
-        GroupReporter(core.store, machine, core.nodes, leaders, health, inspector),
+        GroupReporter(core.store, machine, core.nodes, leaders, health, inspector, core.info_builder.context),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
         log=core.resources.log,

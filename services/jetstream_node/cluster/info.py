@@ -20,12 +20,14 @@ _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
 
 
 class ClusterContext(Struct, frozen=True, kw_only=True):
-    """Values shared by all `cluster` objects. `name_of` and `cluster_of` take a node ID."""
+    """Values shared by all `cluster` objects. The functions take or return node IDs."""
 
     cluster: str
     system_account: str
     name_of: Callable[[int], str]
     cluster_of: Callable[[int], str] = lambda node_id: ""
+    is_online: Callable[[int], bool] = lambda node_id: True
+    list_removed: Callable[[], Collection[int]] = tuple
 
     def locate(self, peers: Sequence[int]) -> str:
         """Return the cluster of the first of these nodes that is known, or else this node's."""
@@ -73,8 +75,33 @@ def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> Mo
         name=context.locate(assignment.peers),
         replicas=[MovePeer(name, peer_id(name)) for name in sorted(map(context.name_of, assignment.peers))],
         origin=MoveOrigin(before.num_replicas, None if before.placement == Placement() else before.placement),
-        status=MoveStatus("changing the members of the group", "membership"),
+        status=find_move_obstacle(context, assignment) or _describe_move_progress(context, assignment),
     )
+
+
+def _join_names(context: ClusterContext, nodes: Collection[int]) -> str:
+    return ", ".join(sorted(map(context.name_of, nodes)))
+
+
+def find_move_obstacle(context: ClusterContext, assignment: StreamAssignment) -> MoveStatus | None:
+    """Return what the move in progress waits for, if only the operator can supply it."""
+    if assignment.origin is None:
+        return None
+    if assignment.awaits_replacement(context.list_removed()):
+        leaving = _join_names(context, assignment.leaving_peers)
+        return MoveStatus(f"waiting for a server that can replace {leaving}", "blocked")
+    needed = {peer for peer in assignment.peers if peer not in assignment.settled_peers}
+    for peers in (assignment.settled_peers, assignment.peers):
+        if sum(map(context.is_online, peers)) <= len(peers) // 2:
+            needed.update(peer for peer in peers if peer not in context.list_removed())
+    offline = [peer for peer in needed if not context.is_online(peer)]
+    return MoveStatus(f"waiting for {_join_names(context, offline)} to come online", "quorum") if offline else None
+
+
+def _describe_move_progress(context: ClusterContext, assignment: StreamAssignment) -> MoveStatus:
+    if added := [peer for peer in assignment.peers if peer not in assignment.settled_peers]:
+        return MoveStatus(f"waiting for {_join_names(context, added)} to catch up", "catchup")
+    return MoveStatus("changing the members of the group", "membership")
 
 
 def build_meta_info(

@@ -22,6 +22,8 @@ from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL, HELLO
 
 REJOIN_GRACE_NS: Final = 3_000_000_000
 """Time that a returning node needs to establish routes to all peers."""
+ABSENT_AFTER_NS: Final = 10_000_000_000
+"""A node that has been silent for this long is probably not just restarting."""
 
 
 class Membership:
@@ -46,6 +48,7 @@ class Membership:
         self._changed = trio.Event()
         self._warned: set[str] = set()
         self._online_since_ns: dict[int, int] = {}
+        self._started_ns = time.monotonic_ns()
         self._stalled_at: dict[int, float] = {}
         self._conflict = ""
         self.waiting_for = ""
@@ -166,6 +169,11 @@ class Membership:
     def is_online(self, node_id: int) -> bool:
         """Return whether a node is currently reachable."""
         return self._roster.is_online(node_id, time.monotonic_ns())
+
+    def is_absent(self, node_id: int) -> bool:
+        """Return whether a node is unreachable, and has been for some time."""
+        silent_ns = time.monotonic_ns() - max(self._roster.last_seen_ns(node_id), self._started_ns)
+        return silent_ns > ABSENT_AFTER_NS and not self.is_online(node_id)
 
     def is_stable(self, node_id: int) -> bool:
         """Return whether a node has been online long enough to have routes to all peers."""

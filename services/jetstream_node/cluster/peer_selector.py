@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -69,6 +70,29 @@ class PeerSelector:
         except ApiError:
             raise ApiError(ErrorCode.PEER_REMAP_FAILED) from None
 
+    def add_missing(self, stream: Stream, peers: tuple[int, ...]) -> tuple[int, ...]:
+        """Return `peers` and as many online nodes as the stream lacks and can be placed on, but none that it is leaving."""
+        unusable = {*peers, *stream.assignment.leaving_peers}
+        spare = [
+            node_id for node_id in self._machine.nodes if node_id not in unusable and self._nodes.is_online(node_id)
+        ]
+        counts = range(min(stream.config.num_replicas, len(peers) + len(spare)), len(peers), -1)
+        if not counts or not self._machine.nodes.keys() >= set(peers):
+            return peers
+        candidates = [replace(self._build_candidate(each, stream), is_online=True) for each in (*peers, *spare)]
+        for count in counts:
+            with suppress(ApiError):
+                chosen = select_peers(
+                    replace(stream.config, num_replicas=count),
+                    candidates,
+                    unique_tag=self._unique_tag,
+                    current_peers=peers,
+                    clusters=[self._cluster_of(stream)],
+                )
+                if set(chosen) > set(peers):
+                    return chosen
+        return peers
+
     def move_off(self, stream: Stream, node_id: int, tags: Sequence[str]) -> tuple[int, ...]:
         """Replace `node_id` with a node that also has `tags`, or else move the whole stream to another cluster."""
         placement = replace(stream.config.placement, tags=(*stream.config.placement.tags, *tags))
@@ -103,11 +127,6 @@ class PeerSelector:
     def common_format(self) -> int:
         """Return the newest stored format that all online nodes can read."""
         return min(node.store_format_max for node in self._nodes.online_nodes())
-
-    def has_quorum(self, stream: Stream) -> bool:
-        """Return whether a quorum of the stream's peers is online."""
-        peers = stream.assignment.peers
-        return sum(self._nodes.is_online(node_id) for node_id in peers) > len(peers) // 2
 
     def _build_candidate(self, node_id: int, placed: Stream | None) -> Candidate:
         """Describe a node and its load, not counting the stream that is being `placed`."""

@@ -68,6 +68,10 @@ class Roster:
         """Return the latest announcement of every other node, including offline ones."""
         return {node_id: announcement for node_id, (announcement, _) in self._peers.items()}
 
+    def last_seen_ns(self, node_id: int) -> int:
+        """Return when a peer last announced itself, or 0."""
+        return self._peers.get(node_id, (None, 0))[1]
+
     def is_online(self, node_id: int, now_ns: int) -> bool:
         """Return whether a node is currently reachable."""
         if node_id == self.local.node_id:

@@ -45,12 +45,16 @@ class CreateStream(Struct, frozen=True, tag="create", forbid_unknown_fields=True
 
 
 class UpdateStream(Struct, frozen=True, tag="update", omit_defaults=True):
-    """Replace a stream's configuration. `peers` and the time `started` are set only for a move."""
+    """Replace a stream's configuration. `peers` and the time `started` are set only for a move.
+
+    The `abandoned` hosts lose their replicas at once, and not when the move is complete. They need format 6.
+    """
 
     account: str
     config: StreamConfig
     peers: tuple[int, ...] | None = None
     started: str = field(default="", name="begun")
+    abandoned: tuple[int, ...] = ()
 
 
 class CompleteMove(Struct, frozen=True, tag="settled"):

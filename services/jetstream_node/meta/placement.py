@@ -131,14 +131,15 @@ def available_bytes(candidate: Candidate, config: StreamConfig) -> int:
 
 def _rank(
     candidate: Candidate, config: StreamConfig, current_peers: Sequence[int]
-) -> tuple[bool, int, bool, bool, int, int, int]:
-    """Return the sort key: online current peers, then online nodes, working disks, fewest streams and most space."""
+) -> tuple[bool, int, bool, bool, bool, int, int, int]:
+    """Prefer online peers, other online nodes and then offline peers, and next working disks, few streams and space."""
     stays = candidate.is_online and candidate.node_id in current_peers
     position = current_peers.index(candidate.node_id) if stays else 0
     return (
         not stays,
         position,
         not candidate.is_online,
+        candidate.node_id not in current_peers,
         candidate.is_stalled,
         candidate.streams,
         -available_bytes(candidate, config),

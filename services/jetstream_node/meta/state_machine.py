@@ -7,6 +7,7 @@ peers host the stream, and the previous assignment is kept so that the move can 
 from __future__ import annotations
 
 import json
+from collections.abc import Container
 from typing import Final, assert_never
 
 from msgspec import Struct, field
@@ -60,12 +61,34 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             return self.peers
         return (*self.peers, *(host for host in self.previous_hosts if host not in self.peers))
 
+    @property
+    def settled_peers(self) -> tuple[int, ...]:
+        """The peers before the move in progress, or else the assigned ones."""
+        return self.peers if self.origin is None else self.origin.peers
+
+    @property
+    def leaving_peers(self) -> tuple[int, ...]:
+        """The settled peers that the move in progress takes the stream from."""
+        return tuple(peer for peer in self.settled_peers if peer not in self.peers)
+
+    @property
+    def lacks_peers(self) -> bool:
+        """Whether fewer peers are assigned than the configuration has replicas."""
+        return len(self.peers) < self.config.num_replicas
+
+    def awaits_replacement(self, removed: Container[int]) -> bool:
+        """Return whether the move must wait for a further peer, because it would leave too few working replicas."""
+        is_shrinking = self.lacks_peers and len(self.peers) < len(self.settled_peers)
+        return is_shrinking and any(peer not in removed for peer in self.leaving_peers)
+
 
 class AssignmentChange(Struct, frozen=True):
     """A stream's assignment before and after an entry. None means that the stream does not exist."""
 
     before: StreamAssignment | None
     after: StreamAssignment | None
+    is_creation: bool = False
+    """The entry has created the stream. A snapshot can also bring a stream, which may have been updated since."""
 
 
 class _Snapshot(Struct, frozen=True, kw_only=True):
@@ -96,11 +119,14 @@ class MetaStateMachine:
         "nodes",
         "removed",
         "store_format",
+        "unsettled",
     )
 
     def __init__(self) -> None:
         self.assignments: dict[tuple[str, str], StreamAssignment] = {}
         self.by_group: dict[int, StreamAssignment] = {}
+        self.unsettled: set[int] = set()
+        """The groups of the streams that are moving or lack peers."""
         self.loads = NodeLoads()
         self.nodes: dict[int, NodeRecord] = {}
         self.removed: dict[int, int] = {}
@@ -140,6 +166,7 @@ class MetaStateMachine:
                 if before is None:
                     return None
                 del self.by_group[before.group]
+                self.unsettled.discard(before.group)
                 self.loads.record(before.config, before.peers, -1)
                 return AssignmentChange(before, None)
             case entries.PutNode(node):
@@ -170,17 +197,24 @@ class MetaStateMachine:
         if before is None:
             return None
         after = replace(before, config=entry.config, version=index)
-        if entry.peers is not None and entry.peers != before.peers:
+        if entry.peers is not None and (entry.peers != before.peers or entry.abandoned):
             origin = before.origin or MoveOrigin(peers=before.peers, config=before.config, started=entry.started)
-            after = replace(after, peers=entry.peers, move_index=index, previous_hosts=before.hosts, origin=origin)
+            origin = replace(origin, peers=tuple(peer for peer in origin.peers if peer not in entry.abandoned))
+            hosts = tuple(host for host in before.hosts if host not in entry.abandoned)
+            after = replace(after, peers=entry.peers, move_index=index, previous_hosts=hosts, origin=origin)
         return self._put(before, after)
 
     def _put(self, before: StreamAssignment | None, after: StreamAssignment) -> AssignmentChange:
         self.assignments[after.account, after.config.name] = self.by_group[after.group] = after
         if before is not None:
             self.loads.record(before.config, before.peers, -1)
-        self.loads.record(after.config, after.peers, 1)
-        return AssignmentChange(before, after)
+        self._track(after)
+        return AssignmentChange(before, after, is_creation=before is None)
+
+    def _track(self, assignment: StreamAssignment) -> None:
+        self.loads.record(assignment.config, assignment.peers, 1)
+        is_settled = not assignment.move_index and not assignment.lacks_peers
+        (self.unsettled.discard if is_settled else self.unsettled.add)(assignment.group)
 
     def _admit(self, index: int, node: NodeRecord) -> None:
         if node.node_id not in self.nodes:
@@ -231,9 +265,9 @@ class MetaStateMachine:
         self._next_group = snapshot.next_group
         self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}
         self.by_group = {assignment.group: assignment for assignment in self.assignments.values()}
-        self.loads = NodeLoads()
+        self.loads, self.unsettled = NodeLoads(), set()
         for assignment in self.by_group.values():
-            self.loads.record(assignment.config, assignment.peers, 1)
+            self._track(assignment)
         self.nodes = {node.node_id: node for node in snapshot.nodes}
         self.removed = dict(snapshot.removed)
         self.membership_index = snapshot.membership_index

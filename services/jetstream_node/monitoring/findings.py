@@ -94,8 +94,8 @@ class Inspector:
         """Return the streams that may lack a replica, starting with those that have the smallest share of theirs."""
         online, found = {node.node_id for node in self._nodes.online_nodes()}, list[tuple[float, str, str]]()
         for group, (account, stream) in self._registry.by_group.items():
-            peers, wanted = stream.assignment.peers, stream.config.num_replicas
-            if group in unhealthy or len(peers) < wanted or not online.issuperset(peers):
+            peers = stream.assignment.peers
+            if group in unhealthy or stream.assignment.lacks_peers or not online.issuperset(stream.assignment.hosts):
                 working = len(online.intersection(peers)) - (group in unhealthy)
                 found.append((working / max(len(peers), 1), account.name, stream.name))
         return [reports.StreamName(account, stream) for _, account, stream in sorted(found)]

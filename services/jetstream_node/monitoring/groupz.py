@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.info import build_catch_up
+from services.jetstream_node.cluster.info import ClusterContext, build_catch_up, find_move_obstacle
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
@@ -55,7 +55,9 @@ class GroupReporter:
         leaders: LeaderTracker,
         health: HealthMonitor,
         inspector: Inspector,
+        context: ClusterContext | None,
     ) -> None:
+        self._context = context
         self._inspector = inspector
         self._store = store
         self._machine = machine
@@ -85,6 +87,7 @@ class GroupReporter:
         groups = [Group(configured_replicas=len(members), peers=members, replica=replica)]
         for assignment in self._select(options):
             problem = health.streams.get(assignment.group, "")
+            obstacle = self._context and find_move_obstacle(self._context, assignment)
             group = Group(
                 account=assignment.account,
                 stream=assignment.config.name,
@@ -92,6 +95,7 @@ class GroupReporter:
                 configured_replicas=assignment.config.num_replicas,
                 peers=sorted(map(name_of, assignment.hosts)),
                 is_moving=bool(assignment.move_index),
+                move_obstacle=obstacle.description if obstacle else "",
                 replica=self._replica(self._groups.get(assignment.group), problem)
                 if local_id in assignment.hosts
                 else None,

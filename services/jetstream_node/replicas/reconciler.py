@@ -19,9 +19,9 @@ from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
-from services.jetstream_node.streams.staging import encode_engine_config
+from services.jetstream_node.streams.staging import encode_engine_config, is_engine_config
 from services.jetstream_node.streams.stale_reads import allows_stale_reads
-from services.shared.engine import commands
+from services.shared.engine import commands, queries
 from services.shared.engine.operations import (
     Assign,
     ChangeMembers,
@@ -123,6 +123,8 @@ class Reconciler:
         assignment = change.after or change.before
         if assignment is None:
             return
+        if change.is_creation:
+            self._get_replica(assignment.group).version = assignment.version
         if change.before is not None and self._leaders.local_id in change.before.hosts:
             self._get_replica(assignment.group).on_disk = True
             if assignment.hosts != change.before.hosts:
@@ -282,6 +284,7 @@ class Reconciler:
             self._machine.by_group.get(group),
             replica,
             local_id=self._leaders.local_id,
+            removed=self._machine.removed,
             is_suspended=self._is_suspended,
             is_disabled=self._is_disabled(group),
         )
@@ -373,9 +376,7 @@ class Reconciler:
             case Step.OPEN:
                 await self._open(replica, assignment)
             case Step.CONFIGURE:
-                await self._store.execute(group, commands.Update(encode_engine_config(assignment.config)))
-                replica.version = assignment.version
-                await self._lifecycle.reconfigure(group)
+                await self._configure(replica, assignment)
             case Step.SERVE:
                 account, stream = self._registry.by_group[group]
                 replica.lost_leadership = False
@@ -391,6 +392,19 @@ class Reconciler:
                 await self._coordinator.on_move_complete(assignment)
             case _:
                 assert_never(step)
+
+    async def _configure(self, replica: ReplicaState, assignment: StreamAssignment) -> None:
+        """Commit the assigned configuration to the stream's log, unless that has it already."""
+        group, term = assignment.group, self._leaders.term(assignment.group)
+        if not is_engine_config(await self._store.query(group, queries.Config()), assignment.config):
+            if len(assignment.hosts) > 1 and replica.caught_up_term != term:
+                # An earlier leader may have committed a later configuration than this node knows.
+                await self._coordinator.catch_up()
+                replica.caught_up_term = term
+                return
+            await self._store.execute(group, commands.Update(encode_engine_config(assignment.config)))
+        replica.version = assignment.version
+        await self._lifecycle.reconfigure(group)
 
     async def _quarantine_reason(self, group: int, assignment: StreamAssignment | None) -> str:
         """Return why a replica due for removal may hold the only copy of some messages, or an empty string."""
@@ -432,4 +446,4 @@ class Reconciler:
             if error.code == HTTPStatus.SERVICE_UNAVAILABLE and self._nursery is not None:
                 self._nursery.start_soon(self._open_later, assignment.group, replica)
             return
-        replica.is_open, replica.version = True, assignment.version
+        replica.is_open = True

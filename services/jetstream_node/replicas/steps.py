@@ -5,6 +5,7 @@ The choice depends only on current state, so it converges even if events are los
 
 from __future__ import annotations
 
+from collections.abc import Container
 from enum import Enum, auto
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
@@ -33,6 +34,7 @@ class ReplicaState:
     """Reconciliation state of one stream on this node."""
 
     __slots__ = (
+        "caught_up_term",
         "completed_move",
         "is_leader",
         "is_open",
@@ -58,7 +60,9 @@ class ReplicaState:
         self.is_readable = False
         """The replica is an intact, caught-up voter, or was one when it lost its leader."""
         self.version = 0
-        """Meta log index of the applied configuration."""
+        """Meta log index of the last configuration that the stream's own log is known to have."""
+        self.caught_up_term = 0
+        """The last term in which this node, as the stream's leader, has caught up with the meta log."""
         self.requested_move = 0
         """Meta log index of the last move submitted to the group."""
         self.completed_move = 0
@@ -70,6 +74,7 @@ def next_step(
     replica: ReplicaState,
     *,
     local_id: int,
+    removed: Container[int] = (),
     is_suspended: bool = False,
     is_disabled: bool = False,
 ) -> Step | None:
@@ -95,4 +100,5 @@ def next_step(
         return Step.SERVE
     if assignment.move_index and replica.completed_move >= assignment.move_index:
         return Step.SETTLE
-    return Step.MOVE if assignment.move_index > replica.requested_move else None
+    is_due = assignment.move_index > replica.requested_move and not assignment.awaits_replacement(removed)
+    return Step.MOVE if is_due else None

@@ -21,7 +21,7 @@ from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.engine import commands, queries
-from services.shared.engine.operations import GroupStatus, GroupStatuses, StreamSizes, StreamStates
+from services.shared.engine.operations import ConfirmLeadership, GroupStatus, GroupStatuses, StreamSizes, StreamStates
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -81,6 +81,8 @@ class RpcHandlers:
                 await self._store.execute(group, commands.Purge())
                 return None
             case messages.GetTerm():
+                if (assignment := self._meta.machine.by_group.get(group)) and len(assignment.hosts) > 1:
+                    await self._store.operate(ConfirmLeadership(group))
                 return messages.Term((await self._store.operate(GroupStatus(group))).term)
         registered = self._registry.by_group.get(group)
         if registered is None:

@@ -92,7 +92,7 @@ class GetUsage(Rpc[Usage], frozen=True, tag="usage"):
 
 
 class GetTerm(Rpc[Term], frozen=True, tag="term"):
-    """Get the leader's Raft term."""
+    """Get the leader's Raft term, once a quorum has confirmed it."""
 
 
 class GetConsumers(Rpc[ConsumerConfigs], frozen=True, tag="consumers"):

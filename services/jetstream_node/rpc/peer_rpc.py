@@ -17,6 +17,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.rpc.messages import (
     Commit,
+    GetTerm,
     GetUsage,
     LedTotals,
     Rpc,
@@ -75,6 +76,14 @@ class PeerRpc:
                 if error.err_code != ErrorCode.UNAVAILABLE or (was_local and is_local):
                     raise
         return await self._call_once(group, call, data, is_local=is_local)
+
+    async def has_leader(self, group: int) -> bool:
+        """Return whether a group has a leader that a quorum follows. This waits for no election."""
+        try:
+            await self._call_once(group, GetTerm(), b"", is_local=self._server.leads_now(group))
+        except ApiError:
+            return False
+        return True
 
     async def _call_once(self, group: int, call: Rpc[T], data: bytes, *, is_local: bool) -> T:
         if is_local:

@@ -48,6 +48,11 @@ def invalid_stream(text: str) -> ApiError:
     return ApiError(ErrorCode.STREAM_CONFIG_INVALID, text)
 
 
+def unavailable(outcome: str) -> ApiError:
+    """Build the error for a request that has changed something, or may have, before a group lost its leader."""
+    return ApiError(ErrorCode.UNAVAILABLE, f"{ErrorCode.UNAVAILABLE.description}: {outcome}")
+
+
 def unsupported(feature: str) -> ApiError:
     """Build the error for a nats-server feature that is not implemented."""
     return ApiError(ErrorCode.STREAM_CONFIG_INVALID, f"{feature} is not supported yet")

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from services.jetstream_node.meta.entries import Barrier, CreateStream, MetaEntry
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, is_encrypted
 from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
 from services.jetstream_node.storage.worker_client import WorkerClient
@@ -315,7 +315,12 @@ class MetaStore:
 
     async def commit(self, entry: MetaEntry) -> AssignmentChange | None:
         """Commit an entry and return the stream change, if any. Raise ApiError if this node is not the meta leader."""
-        change: AssignmentChange | None = await self._store.propose(entry)
+        try:
+            change: AssignmentChange | None = await self._store.propose(entry)
+        except ApiError as error:
+            if error.err_code == ErrorCode.UNAVAILABLE:
+                raise unavailable("the meta leader has changed, so the outcome of the request is unknown") from None
+            raise
         return change
 
     async def wait_applied(self, index: int, *, timeout_s: float) -> None:

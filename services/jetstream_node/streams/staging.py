@@ -6,11 +6,14 @@ delivers nothing and follows no source.
 
 from __future__ import annotations
 
+import json
+
 from msgspec.structs import replace
 
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.engine.documents import StreamConfigJson
+from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 
 
@@ -40,3 +43,8 @@ def _engine_config(config: StreamConfig) -> StreamConfig:
 def encode_engine_config(config: StreamConfig) -> StreamConfigJson:
     """Encode the configuration that the stream worker runs a stream with."""
     return StreamConfigJson(encode_struct(_engine_config(config)))
+
+
+def is_engine_config(applied: StreamConfigJson, config: StreamConfig) -> bool:
+    """Return whether the configuration that the stream worker has `applied` is the one for `config`."""
+    return from_json(json.loads(applied), StreamConfig) == _engine_config(config)

@@ -36,6 +36,7 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
     is_changing: bool
     catching_up: dict[str, CatchUp] = {}
     """The progress of the replicas that needed a copy, by server."""
+    move_obstacle: str = ""
 
     @property
     def healthy(self) -> list[str]:
@@ -60,7 +61,7 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
         )
         notes = [f"{replica.server}: {replica.problem}" for replica in self.replicas if replica.problem]
         if len(self.replicas) < self.configured_replicas:
-            notes.append(f"It is configured for {self.configured_replicas} replicas; add a node")
+            notes.append(f"It is configured for {self.configured_replicas} replicas; add a node or start one")
         return ". ".join([f"{self.group[0].upper()}{self.group[1:]} {state}; {counts}", *notes]) + "."
 
 
@@ -114,4 +115,5 @@ def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamRep
         or members != leader_replica.voters
         or any(view.is_moving for view in views.values()),
         catching_up={name: each.catch_up for name, each in followers.items() if each.catch_up},
+        move_obstacle=group.move_obstacle,
     )

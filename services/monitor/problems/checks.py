@@ -111,6 +111,9 @@ class _Checks:
                 )
             elif group.is_degraded and group.stream:
                 lacking.append(group)
+            if group.move_obstacle:
+                title, cause = f"{_title(name)} cannot finish its move", f"It is {group.move_obstacle}."
+                yield self._problem("StreamMoveBlocked", title, cause, stream=name)
         if len(lacking) > DEGRADED_LISTED_MAX:
             unexamined = max(
                 each.findings.degraded_total - len(each.findings.degraded) for each in self._seen.jetstream

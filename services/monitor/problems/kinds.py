@@ -25,6 +25,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "NodeMissing": Kind("critical", "Check the node's process, log and network. Remove it if it is gone for good."),
     "NodeUnhealthy": Kind("warning", "Read the node's log and its /healthz."),
     "StreamUnderReplicated": Kind("warning", "Start the missing node or let it catch up before you stop another."),
+    "StreamMoveBlocked": Kind("warning", "Start or add the server that the move waits for, or cancel the move."),
     "DiskLow": Kind("warning", "Enlarge the volume, or limit the size or the age of the largest streams."),
     "DiskFillingUp": Kind("warning", "Enlarge the volume, or limit the size or the age of the growing streams."),
     "DeadLettersStuck": Kind("warning", "Create the dead letter stream, or make room in it. The letters are kept."),

@@ -138,6 +138,8 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
     configured_replicas: int
     peers: list[str]
     is_moving: bool = False
+    move_obstacle: str = ""
+    """What the move waits for, if only the operator can supply it."""
     replica: Replica | None = None
 
     @property

@@ -8,6 +8,7 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Initiated, Success
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.cluster.stepdown import choose_transferee
@@ -31,6 +32,7 @@ class ClusterHandlers:
         reconciler: Reconciler,
         meta: MetaStore,
         assigner: StreamAssigner,
+        mover: StreamMover,
         registry: Registry,
         nodes: Membership,
         settings: NodeSettings,
@@ -38,6 +40,7 @@ class ClusterHandlers:
         self._reconciler = reconciler
         self._meta = meta
         self._assigner = assigner
+        self._mover = mover
         self._registry = registry
         self._nodes = nodes
         self._settings = settings
@@ -66,18 +69,27 @@ class ClusterHandlers:
             group, choose_transferee(params.placement, online, leader=self._nodes.local.node_id)
         )
 
-    async def replace_peer(self, request: Request) -> Success:
+    async def evacuate_peer(self, request: Request) -> Success:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
+        async with self._assigner.lock:
+            node_id = self._parse_host(request)
+            await self._mover.evacuate_peer(request.account, request.stream(), node_id, now=request.now)
+        return Success()
+
+    async def remove_peer(self, request: Request) -> Success:
+        """Like `evacuate_peer`, but a stream without a quorum resumes without the peer if that is down."""
+        async with self._assigner.lock:
+            node_id = self._parse_host(request)
+            await self._mover.remove_peer(request.account, request.stream(), node_id, now=request.now)
+        return Success()
+
+    def _parse_host(self, request: Request) -> int:
         if not request.body:
             raise ApiError(ErrorCode.BAD_REQUEST)
         params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
-        async with self._assigner.lock:
-            stream = request.stream()
-            node_id = self._find_node_id(params.peer)
-            if node_id not in stream.assignment.peers:
-                raise ApiError(ErrorCode.PEER_NOT_MEMBER)
-            await self._assigner.replace_peer(request.account, stream, node_id, now=request.now)
-        return Success()
+        if (node_id := self._find_node_id(params.peer)) not in request.stream().assignment.hosts:
+            raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+        return node_id
 
     def _find_node_id(self, peer: str) -> int:
         """Return the ID of the node with this server name or peer ID, or 0 if there is none."""
@@ -85,14 +97,11 @@ class ClusterHandlers:
         return next((node.node_id for node in nodes if peer in (node.name, peer_id(node.name))), 0)
 
     async def cancel_move(self, request: Request) -> StreamInfo:
-        """Restore the peers and configuration that a stream had before its current move."""
+        """Restore the placement that a stream had before its current move."""
         async with self._assigner.lock:
             stream = request.stream()
-            origin = stream.assignment.origin
-            if origin is None:
-                raise ApiError(ErrorCode.NO_RECONFIGURATION)
-            await self._assigner.update(request.account, stream, origin.config, now=request.now, peers=origin.peers)
-        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+            await self._mover.cancel(request.account, stream, now=request.now)
+        return await self._assigner.fetch_changed_info(stream, now=request.now)
 
     async def move_account_stream(self, request: Request) -> StreamInfo:
         """Move any account's stream off a server, or off its first peer if the request names none."""
@@ -103,8 +112,8 @@ class ClusterHandlers:
             node_id = self._find_source(params) if params.server else stream.assignment.peers[0]
             if node_id not in stream.assignment.peers:
                 raise ApiError(ErrorCode.PEER_NOT_MEMBER)
-            await self._assigner.move_off(request.account, stream, node_id, params.tags, now=request.now)
-        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+            await self._mover.move_off(request.account, stream, node_id, params.tags, now=request.now)
+        return await self._assigner.fetch_changed_info(stream, now=request.now)
 
     def _find_source(self, params: bodies.MoveStream) -> int:
         node_id = self._find_node_id(params.server)
@@ -143,13 +152,13 @@ class ClusterHandlers:
         async with self._assigner.lock:
             node_id = self._parse_server(request)
             await self._meta.commit(entries.RemoveNode(node_id))
-            await self._assigner.evacuate(node_id, removed=True, now=request.now)
+            await self._mover.replace_removed(node_id, now=request.now)
         return Success()
 
     async def evacuate_server(self, request: Request) -> Success:
         """Move a node's streams to other nodes, leaving it in the meta group."""
         async with self._assigner.lock:
-            await self._assigner.evacuate(self._parse_server(request), removed=False, now=request.now)
+            await self._mover.evacuate(self._parse_server(request), now=request.now)
         return Success()
 
     def _parse_server(self, request: Request) -> int:

@@ -24,6 +24,7 @@ from services.jetstream_node.api.handlers.responses import (
 from services.jetstream_node.api.handlers.usage_collector import UsageCollector
 from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -66,6 +67,7 @@ class StreamHandlers:
         self,
         store: StreamStore,
         assigner: StreamAssigner,
+        mover: StreamMover,
         rpc: PeerRpc,
         info_builder: InfoBuilder,
         capacity: Capacity,
@@ -73,6 +75,7 @@ class StreamHandlers:
     ) -> None:
         self._store = store
         self._assigner = assigner
+        self._mover = mover
         self._rpc = rpc
         self._info_builder = info_builder
         self._capacity = capacity
@@ -177,9 +180,9 @@ class StreamHandlers:
             if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
                 results = await self._rpc.call_leader(stream.group, messages.GetConsumers())
                 _check_consumer_limits(results.decode(), config)
-            peers = self._assigner.plan_move(stream, config)
-            await self._assigner.update(account, stream, config, now=request.now, peers=peers)
-        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+            move = await self._mover.plan_update(stream, config)
+            await self._assigner.update(account, stream, config, now=request.now, move=move)
+        return await self._assigner.fetch_changed_info(stream, now=request.now)
 
     async def delete(self, request: Request) -> Success:
         """Delete a stream."""

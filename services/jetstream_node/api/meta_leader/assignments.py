@@ -1,14 +1,14 @@
-"""Creates, updates, moves and deletes streams by committing meta entries. Runs on the meta leader.
+"""Creates, updates and deletes streams by committing meta entries. Runs on the meta leader.
 
 Callers validate requests first. Each node's `Reconciler` then acts on the committed entries.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec import Struct
 
 from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
 from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
@@ -17,7 +17,7 @@ from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.meta_store import MetaStore
@@ -28,6 +28,13 @@ from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
 from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class Move(Struct, frozen=True):
+    """A stream's new peers. It stops waiting for the `abandoned` hosts, and so may lose what only they have."""
+
+    peers: tuple[int, ...]
+    abandoned: tuple[int, ...] = ()
 
 
 class StreamAssigner:
@@ -113,7 +120,7 @@ class StreamAssigner:
     async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> StreamInfo:
         """Wait until a new stream is available and return its info. Delete the stream if it cannot be opened."""
         try:
-            info = await self.fetch_info(stream, now=now, versions=versions)
+            info = await self.fetch_changed_info(stream, now=now, versions=versions)
         except ApiError as error:
             # Do not delete on a timeout: the stream may already have accepted messages.
             if error.err_code == ErrorCode.STREAM_CREATE_FAILED:
@@ -127,13 +134,15 @@ class StreamAssigner:
         await self._meta.commit(entries.CompleteRestore(account.name, stream.name))
 
     async def update(
-        self, account: Account, stream: Stream, config: StreamConfig, *, now: str, peers: tuple[int, ...] | None = None
+        self, account: Account, stream: Stream, config: StreamConfig, *, now: str, move: Move | None = None
     ) -> None:
-        """Update a stream's configuration, and move it if `peers` is given."""
+        """Update a stream's configuration, and its peers if there is a `move`."""
         check_stream_format(self._meta.machine, config)
         if list_sources(config) != list_sources(stream.config):
             check_origins(config, account.streams)
-        entry = entries.UpdateStream(account.name, config, peers, started="" if peers is None else now)
+        entry = entries.UpdateStream(account.name, config)
+        if move is not None:
+            entry = entries.UpdateStream(account.name, config, move.peers, started=now, abandoned=move.abandoned)
         if await self._meta.commit(entry) is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         self._advise(account.number, advisories.stream_action(stream.name, "modify"))
@@ -148,77 +157,14 @@ class StreamAssigner:
         """Fetch stream info from the stream's leader."""
         return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions))
 
-    # Placement.
-
-    def plan_move(self, stream: Stream, config: StreamConfig) -> tuple[int, ...] | None:
-        """Return the new peers if the replica count or placement changed, otherwise None.
-
-        Raise ApiError if the peers, new or unchanged, cannot take the stream with this configuration.
-        """
-        scales = config.num_replicas != stream.config.num_replicas
-        moves = config.placement != stream.config.placement
-        if not scales and not moves:
-            self._selector.check_growth(stream, config)
-            return None
-        if scales and moves:
-            raise ApiError(ErrorCode.MOVE_AND_SCALE)
-        self._check_movable(stream)
-        return self._selector.place(stream, config)
-
-    def _check_movable(self, stream: Stream) -> None:
-        if (origin := stream.assignment.origin) is not None:
-            is_move = origin.config.num_replicas == stream.assignment.config.num_replicas
-            raise ApiError(ErrorCode.MOVE_IN_PROGRESS if is_move else ErrorCode.RECONFIGURATION_IN_PROGRESS)
-        if not self._selector.has_quorum(stream):
-            raise ApiError(ErrorCode.STREAM_OFFLINE)
-
-    async def move_off(self, account: Account, stream: Stream, node_id: int, tags: Sequence[str], *, now: str) -> None:
-        """Move a stream off `node_id`, to nodes with `tags`, without changing its configuration."""
-        peers = self._selector.move_off(stream, node_id, tags)
-        self._check_movable(stream)
-        await self.update(account, stream, stream.config, now=now, peers=peers)
-
-    async def replace_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
-        """Move a stream's replica from `node_id` to another node."""
-        if not self._selector.has_quorum(stream):
-            raise ApiError(ErrorCode.STREAM_OFFLINE)
-        await self.update(account, stream, stream.config, now=now, peers=self._selector.replace_peer(stream, node_id))
-
-    async def evacuate(self, node_id: int, *, removed: bool, now: str) -> None:
-        """Move streams off a node, which may have been `removed` permanently.
-
-        Streams that cannot move stay assigned to it.
-        """
-        for account, stream in list(self._registry.by_group.values()):
-            has_survivor = removed and any(host not in self._meta.machine.removed for host in stream.assignment.hosts)
-            if node_id not in stream.assignment.peers or not (has_survivor or self._selector.has_quorum(stream)):
-                continue
-            try:
-                peers = self._selector.replace_peer(stream, node_id)
-            except ApiError:
-                # Running with fewer replicas is better than waiting for one that will never return.
-                peers = tuple(peer for peer in stream.assignment.peers if peer != node_id) if removed else ()
-            if peers:
-                await self.update(account, stream, stream.config, now=now, peers=peers)
-
-    def lacks_replicas(self) -> bool:
-        """Return whether any stream has fewer peers than configured replicas."""
-        return any(
-            len(stream.assignment.peers) < stream.config.num_replicas for _, stream in self._registry.by_group.values()
-        )
-
-    async def add_missing_replicas(self, *, now: str) -> None:
-        """Give each under-replicated stream as many new replicas as can be placed."""
-        for account, stream in list(self._registry.by_group.values()):
-            current_peers = stream.assignment.peers
-            for count in range(stream.config.num_replicas, len(current_peers), -1):
-                try:
-                    peers = self._selector.place(stream, replace(stream.config, num_replicas=count))
-                except ApiError:
-                    continue
-                if set(peers) > set(current_peers):
-                    await self.update(account, stream, stream.config, now=now, peers=peers)
-                    break
+    async def fetch_changed_info(self, stream: Stream, *, now: str, versions: bool = True) -> StreamInfo:
+        """Like `fetch_info`, after a committed change. An error says that the change stays."""
+        try:
+            return await self.fetch_info(stream, now=now, versions=versions)
+        except ApiError as error:
+            if error.err_code == ErrorCode.UNAVAILABLE:
+                raise unavailable("the change is recorded, and takes effect when the stream has a leader") from None
+            raise
 
     async def abort_stale_restores(self, incarnation: int) -> None:
         """Delete streams that another incarnation was restoring when it exited or lost meta leadership."""

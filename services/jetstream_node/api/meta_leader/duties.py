@@ -1,18 +1,28 @@
-"""Work that the meta leader does without a request: after its election, and when nodes join."""
+"""Work that the meta leader does without a request: after its election, and when nodes come and go."""
 
 from __future__ import annotations
 
 import time
+from contextlib import suppress
+from typing import Final
+
+import trio
 
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.info import ClusterContext, build_meta_info
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import domain_leader_elected
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.wire.times import rfc3339
+
+REPAIR_INTERVAL_S: Final = 1.0
 
 
 class MetaLeaderTasks:
@@ -21,12 +31,14 @@ class MetaLeaderTasks:
     def __init__(
         self,
         assigner: StreamAssigner,
+        mover: StreamMover,
         machine: MetaStateMachine,
         store: WorkerClient,
         publisher: Publisher,
         context: ClusterContext | None,
     ) -> None:
         self._assigner = assigner
+        self._mover = mover
         self._machine = machine
         self._store = store
         self._publisher = publisher
@@ -37,7 +49,7 @@ class MetaLeaderTasks:
         await self._assigner.abort_stale_restores(self._store.incarnation)
         for node_id in list(self._machine.removed):
             async with self._assigner.lock:
-                await self._assigner.evacuate(node_id, removed=True, now=rfc3339(time.time_ns()))
+                await self._mover.replace_removed(node_id, now=rfc3339(time.time_ns()))
         if self._context is not None and self._publisher.system is not None:
             cluster = build_meta_info(
                 self._context,
@@ -48,8 +60,19 @@ class MetaLeaderTasks:
             if cluster.leader:
                 self._publisher.advise(self._publisher.system, domain_leader_elected(cluster))
 
-    async def add_missing_replicas(self) -> None:
-        """Place the missing replicas of under-replicated streams."""
-        if self._assigner.lacks_replicas():
-            async with self._assigner.lock:
-                await self._assigner.add_missing_replicas(now=rfc3339(time.time_ns()))
+    async def repair_placement(self) -> None:
+        """Place the replicas that streams lack."""
+        await self._mover.repair(now=rfc3339(time.time_ns()))
+
+    async def keep_repairing(self, nodes: Membership, leaders: LeaderTracker) -> None:
+        """While this node is the meta leader, repair the placement whenever the assignments or the nodes have changed."""
+        machine, repaired = self._machine, None
+        while True:
+            await trio.sleep(REPAIR_INTERVAL_S)
+            if not machine.unsettled or not leaders.is_leader(META):
+                continue
+            inputs = machine.applied, [(nodes.is_online(each), nodes.is_absent(each)) for each in machine.nodes]
+            if inputs != repaired:
+                with suppress(ApiError):  # no longer the leader
+                    await self.repair_placement()
+                    repaired = inputs

@@ -148,8 +148,8 @@ ENDPOINTS: Final = (
     ),
     _assignment("STREAM.DELETE.*", "stream_delete", lambda h: h.streams.delete, backup_grant="restore"),
     _assignment("STREAM.RESTORE.*", "stream_restore", lambda h: h.backups.restore, error_fields=RestoreStarted("")),
-    _move("STREAM.PEER.REMOVE.*", "stream_remove_peer", lambda h: h.cluster.replace_peer),
-    _move("STREAM.PEER.EVACUATE.*", "stream_evacuate_peer", lambda h: h.cluster.replace_peer),
+    _move("STREAM.PEER.REMOVE.*", "stream_remove_peer", lambda h: h.cluster.remove_peer),
+    _move("STREAM.PEER.EVACUATE.*", "stream_evacuate_peer", lambda h: h.cluster.evacuate_peer),
     _move("STREAM.CANCEL_MOVE.*", "stream_cancel_move", lambda h: h.cluster.cancel_move),
     _stream(
         "STREAM.INFO.*",

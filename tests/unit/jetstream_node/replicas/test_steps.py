@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.stream_config import StreamConfig
 
@@ -21,9 +21,7 @@ def run_steps(assignment: StreamAssignment | None, replica: ReplicaState, *, is_
         steps.append(step)
         match step:
             case Step.OPEN:
-                assert assignment is not None
                 replica.on_disk = replica.is_open = True
-                replica.version = assignment.version
             case Step.REMOVE:
                 replica.on_disk = replica.is_open = False
             case Step.CONFIGURE:
@@ -41,7 +39,7 @@ def run_steps(assignment: StreamAssignment | None, replica: ReplicaState, *, is_
 
 def test_peers_open_and_leader_serves() -> None:
     assert run_steps(ASSIGNMENT, ReplicaState()) == [Step.OPEN]
-    assert run_steps(ASSIGNMENT, ReplicaState(), is_leader=True) == [Step.OPEN, Step.SERVE]
+    assert run_steps(ASSIGNMENT, ReplicaState(), is_leader=True) == [Step.OPEN, Step.CONFIGURE, Step.SERVE]
     assert run_steps(replace(ASSIGNMENT, peers=(2, 3)), ReplicaState()) == []
 
 
@@ -82,8 +80,18 @@ def test_move_is_started_and_completed_once() -> None:
     assert run_steps(replace(moved_away, previous_hosts=(), move_index=0), replica) == [Step.REMOVE]
 
 
+def test_move_that_lacks_a_peer_waits_unless_the_leaving_node_was_removed() -> None:
+    replica, config = ReplicaState(), StreamConfig(name="S", num_replicas=3)
+    run_steps(ASSIGNMENT, replica, is_leader=True)
+    origin = MoveOrigin(peers=(1, 2, 3), config=config)
+    short = replace(ASSIGNMENT, config=config, peers=(1, 2), previous_hosts=(1, 2, 3), move_index=9, origin=origin)
+    assert next_step(short, replica, local_id=1) is None
+    assert next_step(short, replica, local_id=1, removed={3}) is Step.MOVE
+    assert next_step(replace(short, peers=(1, 2, 4)), replica, local_id=1) is Step.MOVE
+
+
 def test_stream_is_not_served_during_restore() -> None:
-    assert run_steps(replace(ASSIGNMENT, restorer=3), ReplicaState(), is_leader=True) == [Step.OPEN]
+    assert run_steps(replace(ASSIGNMENT, restorer=3), ReplicaState(), is_leader=True) == [Step.OPEN, Step.CONFIGURE]
 
 
 def test_failed_open_is_not_retried() -> None:

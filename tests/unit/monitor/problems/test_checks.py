@@ -6,6 +6,7 @@ import re
 import yaml
 from msgspec.structs import replace
 
+from services.monitor.cluster.quorum import compute_quorums
 from services.monitor.console.pages.charts import MESSAGES, sum_steps
 from services.monitor.problems.checks import find_problems
 from services.monitor.problems.kinds import KINDS
@@ -67,6 +68,14 @@ def test_leafnode_that_has_moved_to_another_node_is_not_missing():
     assert titles(hub, hub) == ["Edge site 10.0.0.2 is disconnected", "Edge site shop is disconnected"]
     back = [Leafnode(name="shop", account="A", ip="10.0.0.9"), Leafnode(name="NEWID", account="A", ip="10.0.0.2")]
     assert titles(hub, leafnodes=back) == []
+
+
+def test_move_that_waits_for_a_server_is_a_problem():
+    replica = reports.Replica(leader="n1", voters=["n1"])
+    group = reports.Group(account="A", stream="S", configured_replicas=1, peers=["n1"], replica=replica, is_moving=True)
+    for obstacle, expected in ("", []), ("waiting for n2 to come online", ["Stream A > S cannot finish its move"]):
+        report = replace(REPORT, groups=[replace(group, move_obstacle=obstacle)])
+        assert titles(report=report, groups=compute_quorums([report])) == expected
 
 
 def test_worst_problem_comes_first():

@@ -1,0 +1,202 @@
+"""Changes the placement of existing streams. Runs on the meta leader.
+
+A change is a desired state (ADR-0063). It is refused at once, or it stays in the meta state until it is reached or
+replaced. Callers hold the assigner's lock, unless a method says otherwise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.meta.formats import require_format
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.streams.registry import Account, Registry, Stream
+from services.shared.wire.jetstream_errors import ErrorCode
+
+ABANDON_FORMAT: Final = 6
+"""The first stored format in which an update can give up replicas."""
+NAMES_MAX: Final = 10
+"""The number of streams that an error names."""
+
+
+class StreamMover:
+    """Plans and commits moves."""
+
+    def __init__(
+        self,
+        assigner: StreamAssigner,
+        machine: MetaStateMachine,
+        selector: PeerSelector,
+        nodes: Membership,
+        rpc: PeerRpc,
+        registry: Registry,
+    ) -> None:
+        self._assigner = assigner
+        self._machine = machine
+        self._selector = selector
+        self._nodes = nodes
+        self._rpc = rpc
+        self._registry = registry
+
+    async def plan_update(self, stream: Stream, config: StreamConfig) -> Move | None:
+        """Return the move that a new replica count or placement needs, otherwise None.
+
+        Raise ApiError if the peers, new or unchanged, cannot take the stream with this configuration.
+        """
+        scales = config.num_replicas != stream.config.num_replicas
+        moves = config.placement != stream.config.placement
+        if scales and moves:
+            raise ApiError(ErrorCode.MOVE_AND_SCALE)
+        if scales:
+            return await self._plan_scaling(stream, config)
+        if moves:
+            self._check_movable(stream)
+            return Move(self._selector.place(stream, config))
+        self._selector.check_growth(stream, config)
+        if not any(self._list_quorums(stream)):
+            is_offline = not any(map(self._nodes.is_online, stream.assignment.hosts))
+            raise ApiError(ErrorCode.STREAM_OFFLINE if is_offline else ErrorCode.UNAVAILABLE)
+        return None
+
+    async def _plan_scaling(self, stream: Stream, config: StreamConfig) -> Move:
+        """A node that is down gets no replica now. `repair` adds the missing ones later."""
+        assignment, is_online = stream.assignment, self._nodes.is_online
+        if assignment.origin is not None and assignment.origin.config.placement != config.placement:
+            raise ApiError(ErrorCode.MOVE_IN_PROGRESS)
+        if all(self._list_quorums(stream)):
+            placed = self._selector.place(stream, config)
+            return Move(tuple(peer for peer in placed if is_online(peer) or peer in assignment.settled_peers))
+        if config.num_replicas > stream.config.num_replicas or not any(map(is_online, assignment.hosts)):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        peers = tuple(filter(is_online, self._selector.place(stream, config)))
+        return await self._plan_rescue(stream, peers, [host for host in assignment.hosts if not is_online(host)])
+
+    async def _plan_rescue(self, stream: Stream, peers: tuple[int, ...], offline: Sequence[int]) -> Move:
+        """Plan a move of a stream that seems to lack a quorum. If it does, it resumes without the `offline` hosts."""
+        # A meta leader that has just started does not know yet which nodes are online.
+        if await self._rpc.has_leader(stream.group):
+            return Move(peers)
+        if not any(map(self._nodes.is_online, stream.assignment.settled_peers)):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        require_format(self._machine, ABANDON_FORMAT, "removing the peers of a stream that has no quorum")
+        return Move(peers, abandoned=tuple(offline))
+
+    def _list_quorums(self, stream: Stream) -> list[bool]:
+        """Return whether a quorum is online among the peers before and after a move. Either may be the voters."""
+        return [
+            sum(map(self._nodes.is_online, peers)) > len(peers) // 2
+            for peers in (stream.assignment.settled_peers, stream.assignment.peers)
+        ]
+
+    def _check_movable(self, stream: Stream) -> None:
+        if (origin := stream.assignment.origin) is not None:
+            is_move = origin.config.num_replicas == stream.config.num_replicas
+            raise ApiError(ErrorCode.MOVE_IN_PROGRESS if is_move else ErrorCode.RECONFIGURATION_IN_PROGRESS)
+        if not all(self._list_quorums(stream)):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+
+    async def _commit(self, account: Account, stream: Stream, move: Move, now: str) -> None:
+        await self._assigner.update(account, stream, stream.config, now=now, move=move)
+
+    async def move_off(self, account: Account, stream: Stream, node_id: int, tags: Sequence[str], *, now: str) -> None:
+        """Move a stream off `node_id`, to nodes with `tags`, without changing its configuration."""
+        peers = self._selector.move_off(stream, node_id, tags)
+        self._check_movable(stream)
+        await self._commit(account, stream, Move(peers), now)
+
+    async def evacuate_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
+        """Move a stream's replica from `node_id` to another node."""
+        if not any(self._list_quorums(stream)):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        await self._commit(account, stream, Move(self._selector.replace_peer(stream, node_id)), now)
+
+    async def remove_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
+        """Like `evacuate_peer`, but a stream without a quorum stops waiting for `node_id` if that node is down."""
+        if all(self._list_quorums(stream)) or self._nodes.is_online(node_id):
+            await self.evacuate_peer(account, stream, node_id, now=now)
+            return
+        if not any(map(self._nodes.is_online, stream.assignment.hosts)):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        move = await self._plan_rescue(stream, self._selector.replace_peer(stream, node_id), [node_id])
+        await self._commit(account, stream, move, now)
+
+    async def cancel(self, account: Account, stream: Stream, *, now: str) -> None:
+        """Restore the peers, the replica count and the placement from before a move. Other changes stay."""
+        origin = stream.assignment.origin
+        if origin is None:
+            raise ApiError(ErrorCode.NO_RECONFIGURATION)
+        peers = tuple(peer for peer in origin.peers if peer in self._machine.nodes)
+        if not peers:
+            raise ApiError(ErrorCode.PEER_REMAP_FAILED, "the servers that the stream is moving from were removed")
+        config = replace(stream.config, num_replicas=origin.config.num_replicas, placement=origin.config.placement)
+        await self._assigner.update(account, stream, config, now=now, move=Move(peers))
+
+    def _list_hosted(self, node_id: int) -> list[tuple[Account, Stream]]:
+        return [each for each in self._registry.by_group.values() if node_id in each[1].assignment.hosts]
+
+    def _plan_without(self, stream: Stream, node_id: int) -> tuple[int, ...]:
+        """Return the stream's peers with `node_id` replaced, or else only the others."""
+        try:
+            return self._selector.replace_peer(stream, node_id)
+        except ApiError:
+            return tuple(peer for peer in stream.assignment.peers if peer != node_id)
+
+    async def evacuate(self, node_id: int, *, now: str) -> None:
+        """Move all streams off a node. It keeps a replica for which there is no other node yet, until there is one.
+
+        Raise ApiError at the end if that cannot be recorded for a stream, because it would have no peer left.
+        """
+        staying = []
+        for account, stream in self._list_hosted(node_id):
+            if node_id not in stream.assignment.peers:
+                continue
+            peers = self._plan_without(stream, node_id)
+            is_replaced = len(peers) >= len(stream.assignment.peers)
+            if peers and (is_replaced or node_id in stream.assignment.settled_peers):
+                await self._commit(account, stream, Move(peers), now)
+            else:
+                staying.append(f"'{account.name} > {stream.name}'")
+        if staying:
+            raise ApiError(
+                ErrorCode.PEER_REMAP_FAILED,
+                f"peer remap failed: no other server can take {len(staying)} stream(s), such as "
+                f"{', '.join(staying[:NAMES_MAX])}; all other streams are leaving the server",
+            )
+
+    async def replace_removed(self, node_id: int, *, now: str) -> None:
+        """Reassign the streams of a node that was removed for good. One without a spare node runs with fewer replicas."""
+        for account, stream in self._list_hosted(node_id):
+            assignment = stream.assignment
+            has_survivor = any(host not in self._machine.removed for host in assignment.hosts)
+            # An update without a change lets a move go on that has waited for this node's replacement.
+            peers = self._plan_without(stream, node_id) if node_id in assignment.peers else assignment.peers
+            if peers and (has_survivor or all(self._list_quorums(stream))):
+                await self._commit(account, stream, Move(peers), now)
+
+    async def repair(self, *, now: str) -> None:
+        """Bring the peers of each stream closer to its replica count. This takes the lock for one stream at a time."""
+        for group in list(self._machine.unsettled):
+            if self._plan_repair(group) is not None:
+                async with self._assigner.lock:
+                    if (move := self._plan_repair(group)) is not None:
+                        await self._commit(*self._registry.by_group[group], move, now)
+
+    def _plan_repair(self, group: int) -> Move | None:
+        """Drop the new peers that keep a stream from growing because they are absent, and add the missing ones."""
+        if group not in self._registry.by_group:
+            return None
+        stream = self._registry.by_group[group][1]
+        peers, settled = stream.assignment.peers, stream.assignment.settled_peers
+        if set(settled) < set(peers):
+            peers = tuple(peer for peer in peers if peer in settled or not self._nodes.is_absent(peer))
+        peers = self._selector.add_missing(stream, peers)
+        return None if peers == stream.assignment.peers else Move(peers)

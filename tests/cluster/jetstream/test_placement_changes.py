@@ -1,0 +1,174 @@
+"""Streams are updated, moved and scaled while a node is down or another change is under way."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from tests.cluster.jetstream.test_placement import ACCOUNTS, TAGS, get_peer_names, is_settled, wait_for_stream
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
+from tests.kit.system_client import system_client
+
+CONFIG = {"name": "S", "subjects": ["S.>"]}
+
+
+async def wait_until_offline(cluster, name):
+    """Wait until the meta leader knows that a node is down, which it shows by refusing to place a stream there."""
+    async with cluster.client("n1") as js:
+
+        async def is_refused():
+            await js.api_unchecked("STREAM.DELETE.PROBE")
+            response = await js.api_unchecked(
+                "STREAM.CREATE.PROBE", name="PROBE", placement={"tags": [f"az:{name[1]}"]}
+            )
+            return "peer offline" in response.get("error", {}).get("description", "")
+
+        await eventually(js.is_available, within_s=CONVERGE_TIMEOUT_S, what="a meta leader")
+        await eventually(is_refused, within_s=CONVERGE_TIMEOUT_S, what=f"{name} to count as offline")
+
+
+async def lead_meta_group_on_n1(cluster):
+    async with system_client(cluster.servers["n1"]) as system:
+
+        async def is_leader():
+            body = b'{"placement": {"preferred": "n1"}}'
+            response = await system.request_with_retry(
+                "$JS.API.META.LEADER.STEPDOWN", body, within_s=CONVERGE_TIMEOUT_S
+            )
+            return "already leader" in response.get("error", {}).get("description", "")
+
+        await eventually(is_leader, within_s=CONVERGE_TIMEOUT_S, what="n1 to lead the meta group")
+
+
+async def publish(js, count, subject="S.a"):
+    await js.wait_for_stream_interest(subject)
+    for _ in range(count):
+        assert "seq" in await js.publish(subject)
+
+
+async def test_cancel_keeps_the_updates_made_during_the_move(tmp_path):
+    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await lead_meta_group_on_n1(cluster)
+        await js.create_stream("S", max_msgs=2, placement={"tags": ["az:1"]})
+        cluster.pause("n3")
+        await js.api("STREAM.UPDATE.S", **CONFIG, max_msgs=2, placement={"tags": ["az:3"]})
+        await js.api("STREAM.UPDATE.S", name="S", subjects=["new"], max_msgs=10, placement={"tags": ["az:3"]})
+        await publish(js, 5, "new")
+        await cluster.kill("n3")
+        waiting = {"description": "waiting for n3 to come online", "type": "quorum"}
+        await wait_for_stream(js, "S", lambda info: info["cluster"]["desired"]["status"] == waiting)
+        await js.api("STREAM.CANCEL_MOVE.S")
+        info = await wait_for_stream(js, "S", is_settled)
+        assert [info["config"][key] for key in ("subjects", "max_msgs", "placement")] == [
+            ["new"],
+            10,
+            {"tags": ["az:1"]},
+        ]
+        assert info["state"]["messages"] == 5
+
+
+async def test_update_that_its_node_has_missed_is_enforced_and_a_later_one_is_refused(tmp_path):
+    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await lead_meta_group_on_n1(cluster)
+        config = {**CONFIG, "placement": {"tags": ["az:3"]}}
+        await js.api("STREAM.CREATE.S", **config, max_msgs=2)
+        await publish(js, 1)
+        cluster.pause("n3")
+        recorded = await js.expect_api_error("STREAM.UPDATE.S", 10008, **config, max_msgs=5)
+        assert recorded.endswith("the change is recorded, and takes effect when the stream has a leader")
+        await cluster.kill("n3")
+        await wait_until_offline(cluster, "n3")
+        await js.expect_api_error("STREAM.UPDATE.S", 10118, **config, max_msgs=3)
+        await cluster.start("n3")
+        await wait_for_stream(js, "S", is_settled)
+        await publish(js, 8)
+        info = await js.api("STREAM.INFO.S")
+        assert (info["config"]["max_msgs"], info["state"]["messages"]) == (5, 5)
+
+
+@pytest.mark.parametrize("moment", ["before", "during"])
+async def test_scaling_up_finishes_without_a_node_that_is_down(tmp_path, moment):
+    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await lead_meta_group_on_n1(cluster)
+        host = (await js.create_stream("S"))["cluster"]["leader"]
+        await publish(js, 3)
+        down = "n2" if host == "n3" else "n3"
+        if moment == "before":
+            await cluster.kill(down)
+            await wait_until_offline(cluster, down)
+        else:
+            cluster.pause(down)
+        await js.api("STREAM.UPDATE.S", **CONFIG, num_replicas=3)
+        if moment == "during":
+            await cluster.kill(down)
+        await cluster.wait_caught_up("S", via="n1", count=2)
+        await cluster.start(down)
+        await cluster.wait_caught_up("S", via="n1", count=3)
+        assert (await js.state("S"))["messages"] == 3
+
+
+@pytest.mark.parametrize("remedy", ["peer removal", "scale down"])
+async def test_stream_without_a_quorum_resumes_without_its_dead_peer(tmp_path, remedy):
+    async with jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await lead_meta_group_on_n1(cluster)
+        dead = max(get_peer_names(await js.create_stream("S", num_replicas=2)))
+        await publish(js, 3)
+        await cluster.kill(dead)
+        await wait_until_offline(cluster, dead)
+        await js.expect_api_error("STREAM.UPDATE.S", 10008, **CONFIG, num_replicas=2, max_msgs=1)
+        await js.expect_api_error("STREAM.PEER.EVACUATE.S", 10118, peer=dead)
+        if remedy == "peer removal":
+            await js.api("STREAM.PEER.REMOVE.S", peer=dead)
+        else:
+            await js.api_unchecked("STREAM.UPDATE.S", **CONFIG, num_replicas=1)
+        await cluster.wait_caught_up("S", via="n1", count=2 if remedy == "peer removal" else 1)
+        await wait_for_stream(js, "S", lambda info: is_settled(info) and dead not in get_peer_names(info))
+        await publish(js, 1)
+        await cluster.start(dead)
+        await cluster.wait_ready()
+        assert (await js.state("S"))["messages"] == 4
+
+
+async def test_evacuation_waits_for_a_spare_node_and_names_what_cannot_move(tmp_path):
+    async with jetstream_cluster(tmp_path, count=4, more=ACCOUNTS, tags=TAGS) as cluster, cluster.client("n1") as js:
+        await lead_meta_group_on_n1(cluster)
+        await cluster.kill("n4")
+        await wait_until_offline(cluster, "n4")
+        await js.create_stream("S", num_replicas=2, placement={"tags": ["!az:2"]})
+        await js.create_stream("PINNED", placement={"tags": ["az:3"]})
+        await publish(js, 3)
+        async with system_client(cluster.servers["n1"]) as system:
+            error = (await system.request_with_retry("$JS.API.SERVER.EVACUATE", b'{"peer": "n3"}'))["error"]
+        assert error["err_code"] == 10075 and "1 stream(s), such as 'A > PINNED';" in error["description"]
+        info = await js.api("STREAM.INFO.S")
+        assert get_peer_names(info) == {"n1", "n3"}
+        waiting = {"description": "waiting for a server that can replace n3", "type": "blocked"}
+        assert info["cluster"]["desired"]["status"] == waiting
+        await cluster.start("n4")
+        info = await wait_for_stream(js, "S", lambda info: is_settled(info) and get_peer_names(info) == {"n1", "n4"})
+        assert info["state"]["messages"] == 3
+
+
+async def test_account_that_imports_the_api_or_has_lost_jetstream_gets_one_true_answer(tmp_path):
+    accounts = """accounts {
+        A { jetstream: enabled, users: [{user: a, password: a}], exports: [{service: "$JS.API.>", response: stream}] }
+        GUEST { users: [{user: guest, password: guest}], imports: [{service: {account: A, subject: "$JS.API.>"}}] }
+        B { jetstream: enabled, users: [{user: b, password: b}] }
+    }
+    no_auth_user: a"""
+    async with jetstream_cluster(tmp_path, more=accounts) as cluster:
+        async with jetstream_client(cluster.servers["n1"], "b") as js:
+            await js.create_stream("S", num_replicas=3)
+        for name, server in cluster.servers.items():
+            async with jetstream_client(server, "guest") as js:
+                await js.create_stream(name, num_replicas=3)
+        for server in cluster.servers.values():
+            server.config_path.write_text(server.config_path.read_text().replace("B { jetstream: enabled,", "B {"))
+            server.signal(signal.SIGHUP)
+            await eventually(lambda server=server: "Reloaded server configuration" in server.log_text())
+        for server in cluster.servers.values():
+            async with jetstream_client(server, "b") as js:
+                await js.expect_api_error("STREAM.INFO.S", 10039)
