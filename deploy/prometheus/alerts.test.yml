@@ -106,7 +106,7 @@ tests:
             exp_annotations: {summary: "Stream APP > ORDERS has fewer current replicas than configured.", runbook: "docs/runbook.md#streamunderreplicated"}
   - interval: 1m
     input_series:
-      - {series: 'natsfleet_stream_move_blocked{instance="n1:8222", account="APP", stream="ORDERS"}', values: _x20 1x40}
+      - {series: 'natsfleet_stream_move_blocked{instance="n1:8222", account="APP", stream="ORDERS"}', values: 0x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetStreamMoveBlocked, eval_time: 19m}
       - alertname: NatsfleetStreamMoveBlocked

@@ -95,8 +95,10 @@ def _collect_streams(report: JetStreamReport) -> Iterator[Metric]:
     streams = report.groups[1:]
     quorum = sorted(((labels(group), _has_quorum(group, report)) for group in streams), key=lambda row: row[1])
     yield build_metric("gauge", "natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
-    blocked = [(labels(group), 1) for group in streams if group.move_obstacle][:ROWS_MAX]
-    yield build_metric("gauge", "natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked)
+    blocked = sorted(((labels(group), bool(group.move_obstacle)) for group in streams), key=lambda row: -row[1])
+    yield build_metric(
+        "gauge", "natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked[:ROWS_MAX]
+    )
     missing, lags = [], []
     for group in streams:
         if group.replica is not None and group.replica.leader == report.name:
