@@ -1,8 +1,8 @@
 """An abstract model of Raft groups: leadership, commits and replication, without messages.
 
 A connected quorum elects a leader and commits, membership changes on request, and a replica that loses its data rejoins
-under a new peer ID. `engine/sim` verifies that the engine provides these guarantees. This model assumes them in order
-to test the control plane.
+under a new peer ID. A stream without a quorum resumes once all its assigned nodes are connected. `engine/sim` verifies
+that the engine provides these guarantees. This model assumes them in order to test the control plane.
 """
 
 from __future__ import annotations
@@ -23,11 +23,15 @@ class InvariantError(Exception):
 
 @dataclass
 class Replica:
-    """A replica's persistent state: its peer ID, its log length, and whether it was ever a voter."""
+    """A replica's persistent state: its peer ID, its log length, and whether it was ever a voter.
+
+    `assigned` are the nodes that a recovery waits for.
+    """
 
     peer: Peer
     last_index: int = 0
     was_member: bool = False
+    assigned: tuple[int, ...] = ()
 
 
 @dataclass
@@ -48,6 +52,8 @@ class Group:
     reported_change: int = -1
     quorum_lost_at: float = -1.0
     leaderless_since: float = 0.0
+    configs: dict[int, bytes] = field(default_factory=dict)
+    """A stream's configurations, by the index of the entry that set each."""
 
 
 class RaftModel:
@@ -162,6 +168,7 @@ class RaftModel:
         ]
         candidates = [node for node in candidates if group.replicas[node].peer in group.members]
         if not candidates:
+            self._recover(group)
             return
         voters = self.reachable_voters(group, self._rng.choice(candidates))
         best = max(group.replicas[node].last_index for node, _ in voters)
@@ -169,6 +176,30 @@ class RaftModel:
             raise InvariantError(f"group {group.number} has lost entries after {best} of {len(group.log)}")
         leaders = [node for node, _ in sorted(voters) if group.replicas[node].last_index == best]
         group.leader, group.reported_change = self._rng.choice(leaders), group.completed_change - 1
+
+    def _recover(self, group: Group) -> None:
+        """Make the assigned nodes the voters, if one of them has been a voter and reaches all that any of them knows."""
+        for node, replica in sorted(group.replicas.items()):
+            asked = {
+                each for known in replica.assigned if known in group.replicas for each in group.replicas[known].assigned
+            }
+            asked.update(replica.assigned)
+            if (
+                replica.was_member
+                and node in asked
+                and all(each in group.replicas and self.reaches(node, each) for each in asked)
+            ):
+                best = max(group.replicas[each].last_index for each in asked)
+                was_given_up = any(b'"abandoned"' in entry for entry in self.by_number[META].log)
+                if best < len(group.log) and not was_given_up:
+                    raise InvariantError(f"group {group.number} has resumed without the entries after {best}")
+                del group.log[best:]
+                group.configs = {index: config for index, config in group.configs.items() if index <= best}
+                for other, each in group.replicas.items():
+                    each.last_index, each.was_member = min(each.last_index, best), each.was_member or other in asked
+                group.members, group.nodes = {group.replicas[each].peer for each in asked}, tuple(sorted(asked))
+                group.change_id = group.completed_change = 0
+                return
 
     def _reconfigure(self, group: Group) -> None:
         """Add the replicas that have joined and remove those outside the target placement."""

@@ -1,7 +1,8 @@
 """Deterministic simulation of a cluster of JetStream control planes.
 
-Clients create, scale, move and delete streams while nodes are killed, restarted, partitioned and removed. After the
-faults heal, all nodes must converge on the same streams and placements, with no acknowledged change lost.
+Clients create, update, scale, move and delete streams while nodes are killed, restarted, partitioned and removed. After the
+faults heal, all nodes must converge on the same streams and placements, with no acknowledged change lost, and
+every stream must have the configuration that it reports.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class Expected:
 
     exists: bool = False
     replicas: int = 0
+    description: str = ""
     certain: bool = True
 
 
@@ -112,6 +114,8 @@ class Simulation:
         self._states: dict[int, str] = {}
         self._streams: dict[int, str] = {}
         self._seen: dict[str, int] = {}
+        self._versions: dict[str, int] = {}
+        """The first meta index at which each description was seen. Each update has another one."""
         self.expected: dict[str, Expected] = {}
 
     def log(self, text: str) -> None:
@@ -181,9 +185,23 @@ class Simulation:
             if json.loads(known) != json.loads(state):
                 raise InvariantError(f"{node.name} has divergent meta state at index {machine.applied}")
             for group, assignment in machine.by_group.items():
+                description = assignment.config.description
+                self._versions[description] = min(
+                    assignment.version, self._versions.get(description, assignment.version)
+                )
                 name = f"{assignment.config.name} of {assignment.created}"
                 if self._streams.setdefault(group, name) != name:
                     raise InvariantError(f"group {group} was reassigned from {self._streams[group]} to {name}")
+
+    def _list_descriptions(self, group: int) -> list[str]:
+        """Return the descriptions that a stream's log has set. Raise InvariantError if one replaced a newer one."""
+        descriptions = [
+            json.loads(config).get("description", "") for config in self.groups.by_number[group].configs.values()
+        ]
+        versions = [self._versions[each] for each in descriptions if each in self._versions]
+        if versions != sorted(versions):
+            raise InvariantError(f"group {group} went back to an older configuration: {descriptions}")
+        return descriptions
 
     # Clients.
 
@@ -214,8 +232,9 @@ class Simulation:
     async def _run_client(self, name: str) -> None:
         """Run random operations on one stream and track its expected state."""
         expected = self.expected[name] = Expected()
-        config = {"name": name, "subjects": [f"{name}.>"]}
         while True:
+            description = str(next(self._numbers))
+            config = {"name": name, "subjects": [f"{name}.>"], "description": description}
             await trio.sleep(self.rng.uniform(0.1, 6.0))
             replicas = self.rng.choice((1, 3, 3))
             operation = self.rng.choice(
@@ -224,10 +243,10 @@ class Simulation:
             if expected.certain and not expected.exists:
                 operation = "CREATE"
             fields, target = {
-                "CREATE": ({**config, "num_replicas": replicas}, Expected(exists=True, replicas=replicas)),
-                "UPDATE": ({**config, "num_replicas": replicas}, Expected(exists=True, replicas=replicas)),
+                "CREATE": ({**config, "num_replicas": replicas}, Expected(True, replicas, description)),
+                "UPDATE": ({**config, "num_replicas": replicas}, Expected(True, replicas, description)),
                 "PEER.REMOVE": ({"peer": self.rng.choice(list(self.nodes.values())).name}, None),
-                "CANCEL_MOVE": ({}, Expected(exists=True)),
+                "CANCEL_MOVE": ({}, Expected(exists=True, description=expected.description)),
                 "DELETE": ({}, Expected()),
             }.get(operation, ({}, None))
             certain, expected.certain = expected.certain, expected.certain and target is None
@@ -242,6 +261,7 @@ class Simulation:
                 raise InvariantError(f"stream {name} was lost: {response}")
             if not error and target is not None:
                 expected.exists, expected.replicas = target.exists, target.replicas
+                expected.description = target.description
 
     # Fault injection.
 
@@ -319,12 +339,22 @@ class Simulation:
             while problem := self.convergence_error():
                 if trio.current_time() > healed + SETTLE_S:
                     raise InvariantError(f"not converged after {SETTLE_S:.0f} s: {problem}")
+                await self._cancel_evacuations()
                 await trio.sleep(0.25)
             self.stats.settled_s = trio.current_time() - healed
             self.stats.entries = len(self.groups.by_number[META].log)
             nursery.cancel_scope.cancel()
         for node in self.nodes.values():
             node.kill()
+
+    async def _cancel_evacuations(self) -> None:
+        """Cancel the moves that wait for a further node, because none will join."""
+        machine = next(iter(self.nodes.values())).core.meta.machine
+        for assignment in list(machine.by_group.values()):
+            is_full = {*assignment.peers, *assignment.leaving_peers} >= self.nodes.keys()
+            if assignment.awaits_replacement(machine.removed) and is_full:
+                await self.request(f"STREAM.CANCEL_MOVE.{assignment.config.name}")
+                self.expected[assignment.config.name].replicas = 0
 
     def convergence_error(self) -> str:
         """Describe why the cluster has not converged, or return an empty string if it has."""
@@ -344,6 +374,8 @@ class Simulation:
                 and expected.replicas not in (0, assignment.config.num_replicas)
             ):
                 return f"stream {name} has {assignment.config.num_replicas} replicas, not {expected.replicas}"
+            if assignment is not None and expected.certain and expected.description != assignment.config.description:
+                return f"stream {name} has the description {assignment.config.description}, not {expected.description}"
         for number, group in self.groups.by_number.items():
             assignment = machine.by_group.get(number)
             hosts = {node for node, _ in group.members}
@@ -356,7 +388,11 @@ class Simulation:
                 continue
             if assignment.move_index or assignment.previous_hosts or hosts != set(assignment.peers) or holders != hosts:
                 return f"group {number} has voters {hosts} and replicas on {holders}: {assignment}"
-            if len(assignment.peers) < assignment.config.num_replicas and not self.stats.removals:
+            if (descriptions := self._list_descriptions(number))[-1] != assignment.config.description:
+                return (
+                    f"group {number} has the descriptions {descriptions}, and reports {assignment.config.description}"
+                )
+            if assignment.lacks_peers:
                 return f"group {number} is on {assignment.peers} only"
             serving = [
                 node.number for node in self.nodes.values() if node.worker is not None and node.worker.serves(number)

@@ -7,7 +7,7 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
-from services.shared.engine import operations, queries
+from services.shared.engine import commands, operations, queries
 from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
 from services.shared.engine.operations import PeerId, RaftStatus
 from services.shared.engine.queries import StreamState
@@ -184,18 +184,31 @@ class SimulatedWorker:
     def command(self, group: int, command: Any, request_id: int) -> None:
         raft_group = self._groups.by_number[group]
         if raft_group.leader == self._peer[0] and self._groups.commit(raft_group, repr(command).encode()):
+            if isinstance(command, commands.Update):
+                raft_group.configs[len(raft_group.log)] = command.config
             self._respond(request_id, None)
         else:
             self._reject(request_id)
 
     def query(self, group: int, query: Any, request_id: int) -> None:
-        self._respond(request_id, queries.StreamView(STATE, 0, 0, 0) if isinstance(query, queries.InfoRequest) else [])
+        match query:
+            case queries.InfoRequest():
+                self._respond(request_id, queries.StreamView(STATE, 0, 0, 0))
+            case queries.Config():
+                self._respond(request_id, [*self._groups.by_number[group].configs.values()][-1])
+            case _:
+                self._respond(request_id, [])
 
     def operate(self, operation: Any, request_id: int = 0) -> None:
         match operation:
-            case operations.OpenStream(setup, _, placement):
+            case operations.OpenStream(setup, config, placement):
                 voters = [(voter.node, voter.storage_epoch) for voter in placement.initial_voters]
                 self.open_stream(setup, request_id, initial_voters=voters, nodes=placement.nodes)
+                self._groups.by_number[setup.group].configs.setdefault(0, config)
+                self.operate(operations.Assign(setup.group, placement.nodes))
+            case operations.Assign(group, nodes):
+                if self._has(group):
+                    self._groups.by_number[group].replicas[self._peer[0]].assigned = tuple(nodes)
             case operations.RemoveStream(group):
                 self.remove_stream(group, request_id)
             case operations.CreateMeta():

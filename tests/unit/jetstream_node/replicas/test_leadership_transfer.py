@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
-from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
@@ -69,7 +69,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         account="A", group=GROUP, config=StreamConfig(name="S"), created="t", peers=(ME, OTHER, 3), version=5
     )
     stream = SimpleNamespace(consumers={}, config=assignment.config)
-    machine: Any = SimpleNamespace(by_group={GROUP: assignment})
+    machine: Any = SimpleNamespace(by_group={GROUP: assignment}, removed={})
     registry: Any = SimpleNamespace(by_group={GROUP: (SimpleNamespace(limits=AccountJetStream()), stream)})
     lifecycle: Any = SimpleNamespace(serve=make_recorder("serve"), stop_serving=make_recorder("stop_serving"))
     store: Any = SimpleNamespace(open=make_recorder("open"))
@@ -84,6 +84,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(reconciler.run, coordinator)
+        reconciler.on_assignment_change(AssignmentChange(None, assignment, is_creation=True))
         reconciler.on_role_change(GROUP, "leader")
         await wait_all_tasks_blocked()
         reconciler.on_role_change(GROUP, "follower")
