@@ -9,7 +9,7 @@ import secrets
 
 from tests.property.meta.seeds import run_seeds
 
-REGRESSION_SEEDS = (9138, 3315519209)
+REGRESSION_SEEDS = (110, 9138, 3315519209)
 """Seeds that previously exposed bugs."""
 RUNS = 4
 

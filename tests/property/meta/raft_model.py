@@ -46,7 +46,7 @@ class Group:
     compacted_index: int = 0
     replicas: dict[int, Replica] = field(default_factory=dict)
     leader: int = 0
-    term: int = 0
+    term: int = 1
     change_id: int = 0
     completed_change: int = 0
     reported_change: int = -1
@@ -226,4 +226,5 @@ class RaftModel:
         group.completed_change = group.change_id
         if group.leader not in group.nodes:
             group.leader = self._rng.choice(sorted(node for node, _ in new_voters & reachable))
+            group.term += 1
             group.reported_change = group.completed_change - 1

@@ -16,12 +16,14 @@ def run_seeds(seeds: Iterable[int], *, on_log: Callable[[str], None] = lambda li
     """Return the combined statistics. Fail on the first invariant violation, with a command to reproduce it."""
     total = RunStats()
     for seed in seeds:
+        violation = ""
         with tempfile.TemporaryDirectory() as directory:
             try:
                 total.add(simulate(seed, Path(directory), on_log=on_log))
             except* InvariantError as errors:
-                message = str(first_exception(errors))
-                raise AssertionError(f"seed {seed}: {message}\nreproduce with: {REPRO_COMMAND} {seed}") from None
+                violation = str(first_exception(errors))
+        if violation:  # Within `except*`, early releases of Python 3.11 would wrap the error in a group.
+            raise AssertionError(f"seed {seed}: {violation}\nreproduce with: {REPRO_COMMAND} {seed}")
     return total
 
 
