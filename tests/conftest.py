@@ -13,6 +13,7 @@ import pytest
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.deployments import Deployment, deployment
 from tests.kit.features import FEATURES
+from tests.kit.long_tests import LONG_TESTS
 from tests.kit.mqtt import MqttClients, mqtt_clients
 from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
@@ -61,11 +62,13 @@ def find_server_kinds(value: object) -> set[ServerKind]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark tests that are parametrized only with nats-server as `real`, add the features, and apply `--server-kind`."""
+    """Mark tests that are parametrized only with nats-server as `real`, add the others, and apply `--server-kind`."""
     for item in items:
         for feature, pattern in FEATURES.items():
             if pattern.search(item.nodeid):
                 item.add_marker(feature)
+        if LONG_TESTS.search(item.nodeid):
+            item.add_marker(pytest.mark.long)
         parameters = list(item.callspec.params.values()) if hasattr(item, "callspec") else []
         if find_server_kinds(parameters) == {ServerKind.NATS_SERVER} and not item.get_closest_marker("mixed"):
             item.add_marker(pytest.mark.real)
