@@ -8,8 +8,8 @@ import msgspec
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import invalid_json
-from services.jetstream_node.schema.stream_config import StreamSource
-from services.shared.engine.documents import ConsumerConfigJson, SourceJson
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
+from services.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
 from services.shared.wire.go_json.decoding import decode_request, from_json
 from services.shared.wire.untrusted_json import (
     InvalidJsonError,
@@ -56,6 +56,10 @@ def decode_consumer_config(document: ConsumerConfigJson) -> ConsumerConfig:
         return _CONSUMER_CONFIG.decode(document)
     except msgspec.ValidationError:  # A consumer that was restored in format 1 has unchecked values.
         return from_json(msgspec.json.decode(document), ConsumerConfig)
+
+
+def decode_stream_config(document: StreamConfigJson) -> StreamConfig:
+    return from_json(msgspec.json.decode(document), StreamConfig)
 
 
 def decode_source(document: SourceJson) -> StreamSource:

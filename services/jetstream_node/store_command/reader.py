@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.decoding import decode_stream_config
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
@@ -27,7 +28,6 @@ from services.shared.engine.operations import ArchiveChunk
 from services.shared.engine.queries import StreamState
 from services.shared.files.atomic_write import CorruptFileError, read_checksummed
 from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
-from services.shared.wire.go_json.decoding import from_json
 
 T = TypeVar("T")
 
@@ -119,7 +119,7 @@ class StoreReader:
 
     def info(self) -> StoredStream:
         """Return the configuration and state of the open replica."""
-        config = from_json(json.loads(self._query(queries.Config())), StreamConfig)
+        config = decode_stream_config(self._query(queries.Config()))
         return StoredStream(config, self._query(queries.InfoRequest()).state)
 
     def consumers(self) -> list[queries.ConsumerBackup]:

@@ -6,14 +6,12 @@ delivers nothing and follows no source.
 
 from __future__ import annotations
 
-import json
-
 from msgspec.structs import replace
 
+from services.jetstream_node.schema.decoding import decode_stream_config
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.engine.documents import StreamConfigJson
-from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 
 
@@ -47,4 +45,4 @@ def encode_engine_config(config: StreamConfig) -> StreamConfigJson:
 
 def is_engine_config(applied: StreamConfigJson, config: StreamConfig) -> bool:
     """Return whether the configuration that the stream worker has `applied` is the one for `config`."""
-    return from_json(json.loads(applied), StreamConfig) == _engine_config(config)
+    return decode_stream_config(applied) == _engine_config(config)

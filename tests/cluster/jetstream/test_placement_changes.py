@@ -128,7 +128,10 @@ async def test_stream_without_a_quorum_resumes_without_its_dead_peer(tmp_path, r
         await wait_for_stream(js, "S", lambda info: is_settled(info) and dead not in get_peer_names(info))
         await publish(js, 1)
         await cluster.start(dead)
-        await cluster.wait_ready()
+        quarantine = cluster.store(dead) / "jetstream" / "quarantine"
+        await eventually(
+            lambda: list(quarantine.glob("*")), within_s=CONVERGE_TIMEOUT_S, what="the old replica's files"
+        )
         assert (await js.state("S"))["messages"] == 4
 
 

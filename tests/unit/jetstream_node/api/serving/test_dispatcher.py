@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.lifecycle import JetStreamNode
@@ -20,12 +21,14 @@ from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.staging import is_engine_config
 from services.jetstream_node.streams.validation import normalize_config
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.wiring import Api, Core, build_api, build_core
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
 from services.shared.config.options.node import Options
+from services.shared.engine.queries import Config
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import overlap
 from services.shared.telemetry.log import Logger
@@ -86,6 +89,37 @@ async def open_api(
     resources.worker.stop()
     resources.engine.stop()
     os.close(resources.lock_fd)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"description": "<é>", "metadata": {"b": "1", "a": ""}, "placement": {"tags": ["x"]}, "max_msg_size": 0},
+        {"consumer_limits": {"max_ack_pending": 5}, "compression": "s2", "first_seq": 9, "persist_mode": "default"},
+        {
+            "subjects": ["a.*"],
+            "subject_transform": {"src": "a.*", "dest": "b"},
+            "republish": {"src": ">", "dest": "c.>"},
+        },
+        {"mirror": {"name": "O", "opt_start_time": "2026-01-02T03:04:05+01:00", "external": {"api": "$JS.h.API"}}},
+        {
+            "sources": [
+                {"name": "O", "subject_transforms": [{"src": "a", "dest": ""}]},
+                {"name": "P", "opt_start_seq": 2},
+            ]
+        },
+        {"subject_delete_marker_ttl": 10**9, "max_msgs": 5, "metadata": {"natsfleet.migrating": "1"}},
+    ],
+)
+async def test_worker_returns_the_configuration_that_it_was_given(tmp_path, settings):
+    """Otherwise each new leader of the stream would need a meta leader, and would commit the configuration again."""
+    async with open_api(tmp_path, limits=ALLOWED) as api:
+        assert "error" not in await api.request("STREAM.CREATE.S", name="S", **settings)
+        stream = api.account.streams["S"]
+        applied = await api.core.store.query(stream.group, Config())
+        assert is_engine_config(applied, stream.config)
+        assert not is_engine_config(applied, replace(stream.config, max_age=1))
 
 
 async def test_lifecycle_advisories(tmp_path: Path) -> None:
