@@ -155,6 +155,7 @@ fn backup_is_collected_in_steps_and_pages() {
     let (mut harness, sent) = unacknowledged("explicit");
     harness.add_consumer("d", "", "explicit");
     harness.ack(&sent[1], "+ACK");
+    harness.apply_proposed();
     let whole = harness.query(json!({"consumer_states": {}}));
     assert_eq!(whole[0]["state"]["pending"].as_object().unwrap().len(), MESSAGES as usize - 1);
 
