@@ -124,7 +124,7 @@ class JetStreamNode:
             )
         if not core.settings.standalone:
             nursery.start_soon(core.usage.run, name="usage")
-            nursery.start_soon(self._leader_tasks.keep_repairing, core.nodes, core.leaders, name="placement")
+            nursery.start_soon(self._leader_tasks.keep_reconciling, core.nodes, core.leaders, name="placement")
         nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(self._keep_files, name="files")
@@ -253,7 +253,7 @@ class JetStreamNode:
         await self._leader_tasks.take_over()
 
     async def on_admitted(self) -> None:
-        await self._leader_tasks.repair_placement()
+        await self._leader_tasks.reconcile_placement()
 
     def on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()

@@ -22,7 +22,7 @@ from services.shared.engine.operations import META, GroupStatus
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.wire.times import rfc3339
 
-REPAIR_INTERVAL_S: Final = 1.0
+RECONCILE_INTERVAL_S: Final = 1.0
 
 
 class MetaLeaderTasks:
@@ -60,19 +60,19 @@ class MetaLeaderTasks:
             if cluster.leader:
                 self._publisher.advise(self._publisher.system, domain_leader_elected(cluster))
 
-    async def repair_placement(self) -> None:
+    async def reconcile_placement(self) -> None:
         """Place the replicas that streams lack."""
-        await self._mover.repair(now=rfc3339(time.time_ns()))
+        await self._mover.reconcile(now=rfc3339(time.time_ns()))
 
-    async def keep_repairing(self, nodes: Membership, leaders: LeaderTracker) -> None:
-        """While this node is the meta leader, repair the placement whenever the assignments or the nodes have changed."""
-        machine, repaired = self._machine, None
+    async def keep_reconciling(self, nodes: Membership, leaders: LeaderTracker) -> None:
+        """While this node is the meta leader, reconcile the placement after each change of the assignments or nodes."""
+        machine, handled = self._machine, None
         while True:
-            await trio.sleep(REPAIR_INTERVAL_S)
+            await trio.sleep(RECONCILE_INTERVAL_S)
             if not machine.unsettled or not leaders.is_leader(META):
                 continue
             inputs = machine.applied, [(nodes.is_online(each), nodes.is_absent(each)) for each in machine.nodes]
-            if inputs != repaired:
+            if inputs != handled:
                 with suppress(ApiError):  # no longer the leader
-                    await self.repair_placement()
-                    repaired = inputs
+                    await self.reconcile_placement()
+                    handled = inputs

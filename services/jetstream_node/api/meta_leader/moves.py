@@ -68,7 +68,7 @@ class StreamMover:
         return None
 
     async def _plan_scaling(self, stream: Stream, config: StreamConfig) -> Move:
-        """A node that is down gets no replica now. `repair` adds the missing ones later."""
+        """A node that is down gets no replica now. `reconcile` adds the missing ones later."""
         assignment, is_online = stream.assignment, self._nodes.is_online
         if assignment.origin is not None and assignment.origin.config.placement != config.placement:
             raise ApiError(ErrorCode.MOVE_IN_PROGRESS)
@@ -182,15 +182,15 @@ class StreamMover:
             if peers and (has_survivor or all(self._list_quorums(stream))):
                 await self._commit(account, stream, Move(peers), now)
 
-    async def repair(self, *, now: str) -> None:
+    async def reconcile(self, *, now: str) -> None:
         """Bring the peers of each stream closer to its replica count. This takes the lock for one stream at a time."""
         for group in list(self._machine.unsettled):
-            if self._plan_repair(group) is not None:
+            if self._plan_reconciliation(group) is not None:
                 async with self._assigner.lock:
-                    if (move := self._plan_repair(group)) is not None:
+                    if (move := self._plan_reconciliation(group)) is not None:
                         await self._commit(*self._registry.by_group[group], move, now)
 
-    def _plan_repair(self, group: int) -> Move | None:
+    def _plan_reconciliation(self, group: int) -> Move | None:
         """Drop the new peers that keep a stream from growing because they are absent, and add the missing ones."""
         if group not in self._registry.by_group:
             return None
