@@ -28,6 +28,8 @@ pub(crate) struct DiskSpace {
     is_full: bool,
     /// Bytes that may be written before the next measurement.
     credit: u64,
+    /// The disk is measured early below this credit, because a fast publisher can fill a small disk within an interval.
+    credit_min: u64,
     /// Bytes that were admitted and are not on disk yet.
     admitted: u64,
     due_ns: u64,
@@ -39,7 +41,16 @@ pub(crate) struct DiskSpace {
 
 impl DiskSpace {
     pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { is_full: false, credit: 0, admitted: 0, due_ns: 0, reported: String::new(), clock, events }
+        Self {
+            is_full: false,
+            credit: 0,
+            credit_min: 0,
+            admitted: 0,
+            due_ns: 0,
+            reported: String::new(),
+            clock,
+            events,
+        }
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
@@ -87,7 +98,10 @@ impl DiskSpace {
         let replicated = written.saturating_sub(self.admitted);
         self.admitted = if raft.is_writing() { self.admitted.saturating_sub(written) } else { 0 };
         self.credit = self.credit.saturating_sub(replicated);
-        if self.clock.elapsed_ns() >= self.due_ns || (replicated > 0 && self.credit == 0) {
+        if self.clock.elapsed_ns() >= self.due_ns
+            || self.credit < self.credit_min
+            || (replicated > 0 && self.credit == 0)
+        {
             self.measure(raft, replicas, checkpoints, 0);
         } else if self.reported.is_empty() && raft.space_error().is_some() {
             self.report_failure(raft);
@@ -112,6 +126,7 @@ impl DiskSpace {
         // Headroom for the next segment, checkpoints and messages still in memory.
         let margin = wal_size.segment_bytes + (disk.total / 16).min(64 * MIB);
         self.credit = disk.free.saturating_sub(margin + unreserved + self.admitted);
+        self.credit_min = self.credit - self.credit / 4;
         // Hysteresis: the disk counts as full until a few messages of the default maximum size fit.
         let is_full = self.credit <= if self.is_full { 4 * MIB } else { needed };
         if !is_full {

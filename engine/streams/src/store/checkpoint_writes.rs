@@ -221,7 +221,7 @@ impl<B: BlockStorage> Store<B> {
         self.obsolete.extend(self.rewrites.superseded.drain(..).map(|name| (name, 0)));
         let files = std::mem::take(&mut self.obsolete).into_iter();
         let (obsolete, kept) =
-            files.partition(|&(name, since)| self.is_unreferenced(since) && !self.erasures.holds(name));
+            files.partition(|&(name, since)| self.is_unreferenced(name, since) && !self.erasures.holds(name));
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
         self.rewrites.syncing.clone_from(&blocks);

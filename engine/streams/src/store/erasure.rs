@@ -114,7 +114,7 @@ impl<B: BlockStorage> Store<B> {
         let mut compressed_blocks = 0;
         for (block, erasures) in std::mem::take(&mut self.erasures.by_block) {
             let (mut due, mut waiting): (Vec<_>, Vec<_>) =
-                erasures.into_iter().partition(|erasure| self.is_unreferenced(erasure.since));
+                erasures.into_iter().partition(|erasure| self.is_unreferenced(FileName::Block(block), erasure.since));
             let is_compressed = self.compressed.contains(&block);
             compressed_blocks += usize::from(is_compressed && !due.is_empty());
             if is_compressed && compressed_blocks > COMPRESSED_BLOCKS_MAX || self.rewrites.reads(block) {

@@ -1,10 +1,13 @@
 //! Snapshot export and import: a checkpoint's files, in chunks.
 //!
-//! Blocks are append-only, so they can be exported while the store is in use. Obsolete files and erased records are kept
-//! until the export ends. The receiver opens the complete set of files as its own store.
+//! Blocks are append-only, so they can be exported while the store is in use. The exported blocks are kept, with their
+//! erased records, until the export ends. The receiver opens the complete set of files as its own store.
 //!
 //! Each block is verified before it is sent, and newly found damage ends the export. The state file lists the damage that
 //! was known at the start, so the receiver never takes it for intact data.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::damage::BlockImage;
 use super::erasure::Erasures;
@@ -19,6 +22,7 @@ pub struct Export {
     /// The state file. It holds the whole checkpoint, so no page file is sent.
     state: Vec<u8>,
     files: Vec<(FileName, u64)>,
+    blocks: Arc<BTreeSet<u64>>,
     offset: u64,
     /// The messages that the state file lists as damaged.
     corrupt: SeqSet,
@@ -46,10 +50,12 @@ impl<B: BlockStorage> Store<B> {
                 files.push((FileName::Index(segment.block), index_file::file_bytes(segment)));
             }
         }
-        self.exports += 1;
+        let blocks = Arc::new(self.segments.iter().map(|segment| segment.block).collect());
+        self.exports.push(Arc::clone(&blocks));
         Ok(Export {
             state: bytes,
             files,
+            blocks,
             offset: 0,
             corrupt: self.damage.corrupt.clone(),
             erased: self.erasures.clone(),
@@ -129,8 +135,8 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Ends an export, allowing obsolete files to be deleted.
-    pub fn end_export(&mut self, _export: Export) {
-        self.exports = self.exports.saturating_sub(1);
+    pub fn end_export(&mut self, export: Export) {
+        self.exports.retain(|blocks| !Arc::ptr_eq(blocks, &export.blocks));
         if self.options.in_memory {
             self.overwrite_erased();
         }

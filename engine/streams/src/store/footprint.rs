@@ -25,7 +25,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Frees the memory of removed messages. A memory stream cannot leave that to checkpoints, which it may never write.
     pub(crate) fn reclaim_memory(&mut self) {
-        if !self.options.in_memory || self.exports > 0 {
+        if !self.options.in_memory || !self.exports.is_empty() {
             return;
         }
         self.dead_bytes_kept = self.dead_bytes_kept.min(self.dead_bytes());

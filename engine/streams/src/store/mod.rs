@@ -55,6 +55,7 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
@@ -194,8 +195,8 @@ pub struct Store<B: BlockStorage> {
     block_list_bytes: usize,
     /// The storage is writing the last checkpoint in the background.
     is_checkpointing: bool,
-    /// Exports in progress. No file is deleted while there is one.
-    exports: u32,
+    /// The blocks of each export in progress. Their files are neither deleted nor overwritten.
+    exports: Vec<Arc<BTreeSet<u64>>>,
     /// The bytes of removed messages that the last compaction of a memory stream could not free.
     dead_bytes_kept: u64,
     write_error: Option<StorageError>,
@@ -244,7 +245,7 @@ impl<B: BlockStorage> Store<B> {
             suspects_page_files: [false; 2],
             checkpointed_seq: 0,
             is_checkpointing: false,
-            exports: 0,
+            exports: Vec::new(),
             dead_bytes_kept: 0,
             write_error: None,
             damage: Damage::default(),
@@ -301,10 +302,16 @@ impl<B: BlockStorage> Store<B> {
         self.checkpointed_seq
     }
 
-    /// Returns whether nothing can read what became obsolete at the checkpoint count `since`: both checkpoints were taken
-    /// after that, and no snapshot is being sent. A memory stream is never replayed.
-    fn is_unreferenced(&self, since: u64) -> bool {
-        self.exports == 0 && (self.options.in_memory || since + 2 <= self.checkpoints)
+    /// Returns whether nothing can read what became obsolete in `file` at the checkpoint count `since`: both checkpoints
+    /// were taken after that, and no snapshot that is being sent has the file's block. A memory stream is never replayed.
+    fn is_unreferenced(&self, file: FileName, since: u64) -> bool {
+        let is_exported = match file {
+            FileName::Block(block) | FileName::Compressed(block) | FileName::Index(block) => {
+                self.exports.iter().any(|blocks| blocks.contains(&block))
+            }
+            FileName::State(_) | FileName::Pages { .. } => false,
+        };
+        !is_exported && (self.options.in_memory || since + 2 <= self.checkpoints)
     }
 
     /// Estimates the bytes that two checkpoints would free.
@@ -524,7 +531,7 @@ impl<B: BlockStorage> Store<B> {
         self.damage.broken.remove(&segment.block);
         self.loading.unavailable.get_mut().remove(&segment.block);
         let name = FileName::Block(segment.block);
-        if self.is_unreferenced(self.checkpoints) && self.blocks.remove(name).is_ok() {
+        if self.is_unreferenced(name, self.checkpoints) && self.blocks.remove(name).is_ok() {
             return;
         }
         self.obsolete.push((self.file_of(segment.block), self.checkpoints));

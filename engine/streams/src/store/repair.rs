@@ -197,7 +197,7 @@ impl<B: BlockStorage> Store<B> {
             return false;
         }
         let since = waited.filter(|waited| waited.copies == copies).map_or(self.checkpoints, |waited| waited.since);
-        let must_keep = self.is_checkpointing || !self.is_unreferenced(since);
+        let must_keep = self.is_checkpointing || !self.is_unreferenced(FileName::Block(block), since);
         self.damage.waiting.extend(must_keep.then_some((block, WaitingRepair { since, copies })));
         must_keep
     }

@@ -403,6 +403,28 @@ fn obsolete_file_is_deleted_after_two_checkpoints() {
 }
 
 #[test]
+fn export_keeps_only_its_own_blocks() {
+    let count_files = |store: &mut Store<MemoryBlocks>| {
+        store.checkpoint(b"").unwrap();
+        store.checkpoint(b"").unwrap();
+        store.blocks.list().unwrap().len()
+    };
+    let mut store = store_with_messages(100);
+    let first = store.export(b"").unwrap();
+    store.clear();
+    let exported = count_files(&mut store);
+    assert!(exported > 2);
+    for n in 0..100 {
+        store.append(n, b"a.x", b"", b"0123456789");
+    }
+    store.clear();
+    assert_eq!(count_files(&mut store), exported);
+    let _second = store.export(b"").unwrap();
+    store.end_export(first);
+    assert_eq!(count_files(&mut store), 2);
+}
+
+#[test]
 fn export_is_a_point_in_time_snapshot() {
     for in_memory in [false, true] {
         let (mut store, _) = Store::open(MemoryBlocks::default(), options(in_memory)).unwrap();
