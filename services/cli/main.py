@@ -36,8 +36,8 @@ Usage: natsfleet COMMAND [FLAGS]
                     read the JetStream store of a stopped node; see `natsfleet store --help`
   health [URL]      query /healthz; exit code 0 if the node is healthy
   init DIR          generate secrets for a new cluster
-  admin check|drain|balance|finalize NODE
-                    move Raft leaders, or finalize an upgrade
+  admin check|drain|balance|spread|finalize NODE
+                    move Raft leaders or clients, or finalize an upgrade
   rolling-upgrade compose|systemd|processes
                     replace the nodes of a cluster one at a time
   migrate --from URL --to URL

@@ -1,4 +1,4 @@
-"""`natsfleet admin`: maintenance requests to one node, as a user of the system account."""
+"""`natsfleet admin`: maintenance of one node or of its cluster, as a user of the system account."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from services.shared.client.settings import add_connection_options, resolve_sett
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
+from services.tools.spread import Node, spread_clients
 
 ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {
     "check": "test the credentials",
     "drain": "move all Raft leaders off the node",
     "balance": "transfer stream leadership from the node to spread leaders evenly; run it for every node",
+    "spread": "close surplus client connections in the node's cluster, so that they reconnect to other nodes",
     "finalize": "let the cluster write the newest stored format, which rules out a rollback",
 }
 _WITHOUT_SYSTEM_USER: Final = ". Without such a user, restart the node with `fleet { auto_finalize: true }`"
@@ -34,8 +36,7 @@ class AdminResult(TypedDict):
     result: str
 
 
-class _Server(msgspec.Struct, frozen=True):
-    id: str
+class _Server(Node, frozen=True):
     jetstream: bool = False
 
 
@@ -63,6 +64,8 @@ def main(arguments: list[str]) -> int:
     add_json_option(parser)
     add_connection_options(parser)
     options = parser.parse_args(arguments)
+    if not options.node:
+        parser.error("the name of the node is empty")
     return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
 
 
@@ -85,6 +88,8 @@ async def _perform(client: Client, *, action: str, node: str) -> AdminResult:
     server = decode_json((await client.request("$SYS.REQ.SERVER.PING", server_filter)).payload, _Response).server
     if action == "check":
         return AdminResult(server_id=server.id, result=f"the system account is reachable; the server ID is {server.id}")
+    if action == "spread":
+        return AdminResult(server_id=server.id, result=await spread_clients(client, server))
     if not server.jetstream:
         return AdminResult(server_id=server.id, result="nothing to do without JetStream")
     request = json.dumps({"action": action}).encode()
