@@ -32,9 +32,11 @@ def domain_mappings(options: Options) -> Callable[[str], tuple[SubjectMapping, .
 
     def for_account(name: str) -> tuple[SubjectMapping, ...]:
         default = options.default_js_domain.get(name, "")
-        if default in ("", local_domain) or enabled.get(name) is not None:
+        if not default or enabled.get(name) is not None or (default == local_domain and name not in enabled):
             return base
-        return base + _mappings({local: prefixed for prefixed, local in _unprefixed(default).items()})
+        outward = _mappings({local: prefixed for prefixed, local in _unprefixed(default).items()})
+        # This node's JetStream does not serve the account, so the request is for a leafnode with the same domain name.
+        return outward if default == local_domain else base + outward
 
     return for_account
 

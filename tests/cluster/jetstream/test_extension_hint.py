@@ -44,3 +44,21 @@ async def test_no_extend_keeps_the_streams_apart(fleet):
         await leaf.create_stream("LEAF")
         assert (await hub.api("STREAM.NAMES"))["streams"] == ["HUB"]
         assert (await leaf.api("STREAM.NAMES"))["streams"] == ["LEAF"]
+
+
+@pytest.mark.parametrize("domain", ["shared", ""])
+async def test_default_domain_leads_from_a_hub_to_a_leafnode_of_the_same_name(fleet, domain):
+    """The hub runs JetStream, but not for the account. It must not answer before the leafnode does."""
+    (port,) = free_ports(1)
+    named, default = f'domain: "{domain}"', f'default_js_domain {{ APP: "{domain}" }}\n'
+    remote = f'leafnodes {{ remotes: [{{url: "nats://app:app@127.0.0.1:{port}", account: APP}}] }}'
+    without_jetstream = ACCOUNTS.replace("jetstream: enabled,", "")
+    assert without_jetstream != ACCOUNTS
+    listener = f'leafnodes {{ listen: "127.0.0.1:{port}" }}'
+    fleet.start("hub", f"{without_jetstream}{default}{fleet.jetstream('hub', named)}{listener}")
+    fleet.start("leaf", f"{ACCOUNTS}{'' if domain else default}{fleet.jetstream('leaf', named)}{remote}")
+    async with jetstream_client(fleet["hub"], "app") as hub, jetstream_client(fleet["leaf"], "app") as leaf:
+        await eventually(hub.is_available, within_s=WAIT_S, what="the leafnode's API")
+        for number in range(5):
+            await hub.create_stream(f"S{number}")
+        assert (await leaf.api("STREAM.NAMES"))["total"] == 5

@@ -182,7 +182,7 @@ class ApiServer:
         if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
             return None  # duplicate: also delivered in the requester's account
         if account.imported_api and any(matches(imported, subject) for imported in account.imported_api):
-            return None  # the exporting account answers
+            return None  # the exporting account or a leafnode answers
         tokens = subject[len(prefix) :].split(".")
         if account.is_system and tokens[: len(BACKUP_TOKENS)] == BACKUP_TOKENS:
             return self._backup_access.match(account, tokens[len(BACKUP_TOKENS) :], event)
