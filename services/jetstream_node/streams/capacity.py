@@ -23,8 +23,9 @@ class Capacity:
     def check_stream(self, account: Account, config: StreamConfig, *, replacing: Stream | None = None) -> None:
         """Raise ApiError if the stream would exceed a count limit, or if its `max_bytes` cannot be reserved."""
         self.check_counts(account, config, replacing=replacing)
-        # A new stream without `max_bytes` needs some unreserved space.
-        self._check_bytes(account, config, 1 if config.max_bytes < 0 and replacing is None else config.max_bytes)
+        # A stream without `max_bytes` needs some unreserved space in the tier that it enters.
+        is_new = replacing is None or account.tier(replacing.config.num_replicas) != account.tier(config.num_replicas)
+        self._check_bytes(account, config, 1 if config.max_bytes < 0 and is_new else config.max_bytes)
 
     def check_counts(self, account: Account, config: StreamConfig, *, replacing: Stream | None) -> None:
         """Raise ApiError if the stream or its `max_consumers` would exceed the account's limits."""

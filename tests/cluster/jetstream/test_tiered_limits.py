@@ -82,7 +82,7 @@ async def test_pushed_tiers_apply_on_nodes_without_clients_of_the_account(fleet,
     admin = await log_in(await dial(fleet["a1"]), system)
 
     async def push(disk_storage):
-        tiers = {"R2": {"disk_storage": disk_storage, "streams": -1, "consumer": -1}}
+        tiers = {"R1": {"streams": -1}, "R2": {"disk_storage": disk_storage, "streams": -1, "consumer": -1}}
         token = account_jwt(account, operator, limits={"tiered_limits": tiers})
         await admin.send("$SYS.REQ.CLAIMS.UPDATE", token.encode())
         assert [(await admin.client.expect_message(WAIT_S)).json()["data"]["code"] for _ in range(3)] == [200] * 3
@@ -93,6 +93,7 @@ async def test_pushed_tiers_apply_on_nodes_without_clients_of_the_account(fleet,
     await js.wait_for_stream_interest("S.a")
     assert (await js.publish("S.a", bytes(600)))["seq"] == 1
     assert (await js.publish("S.a", bytes(600)))["error"]["err_code"] == 10002
+    await js.expect_api_error("STREAM.UPDATE.S", 10047, name="S", subjects=["S.>"], num_replicas=1)
     await push(5000)
     assert (await js.publish("S.a", bytes(600)))["seq"] == 2
 

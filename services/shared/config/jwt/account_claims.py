@@ -45,6 +45,8 @@ ERRORS_MAX: Final = 32
 """Maximum number of validation errors in one message."""
 _SCOPE: Final = "user_scope"
 
+_NO_STORAGE: Final = AccountJetStream(max_memory_bytes=0, max_file_bytes=0)
+
 
 def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
     """Build the options of an account, named by its public key. Raise ClaimsError for invalid claims."""
@@ -165,11 +167,11 @@ def _import(block: dict[str, Any]) -> Import:
 def _tiered_jetstream(blocks: Mapping[str, Any]) -> AccountJetStream | None:
     """Return the limits by replica count, or None if no tier has storage. Tiers replace the flat limits."""
     tiers = tuple(
-        JetStreamTier(replicas=replicas, limits=tier)
+        JetStreamTier(replicas=replicas, limits=_jetstream(get_claim(blocks, name, dict)) or _NO_STORAGE)
         for replicas, name in enumerate(("R1", "R2", "R3", "R4", "R5"), start=1)
-        if (tier := _jetstream(get_claim(blocks, name, dict))) is not None
+        if name in blocks
     )
-    return AccountJetStream(tiers=tiers) if tiers else None
+    return AccountJetStream(tiers=tiers) if any(tier.limits != _NO_STORAGE for tier in tiers) else None
 
 
 def _jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:
