@@ -124,7 +124,9 @@ class JetStreamNode:
             )
         if not core.settings.standalone:
             nursery.start_soon(core.usage.run, name="usage")
-            nursery.start_soon(self._leader_tasks.keep_reconciling, core.nodes, core.leaders, name="placement")
+            nursery.start_soon(
+                self._leader_tasks.keep_reconciling, core.nodes, core.leaders, core.resources.log, name="placement"
+            )
         nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(self._keep_files, name="files")

@@ -281,7 +281,9 @@ def build_api(core: Core) -> Api:
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),
         ),
-        ClusterHandlers(core.reconciler, core.meta, assigner, mover, core.registry, core.nodes, settings),
+        ClusterHandlers(
+            core.reconciler, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
+        ),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
         ImportHandler(store, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),

@@ -52,6 +52,29 @@ async def test_replicated_stream_kv_and_object_store(tmp_path: Path) -> None:
         await eventually(is_acked, within_s=CONVERGE_TIMEOUT_S, what="an acknowledgement after the loss of a node")
 
 
+async def test_balance_commands_move_leaders(tmp_path: Path) -> None:
+    async with jetstream_cluster(tmp_path / "nodes", more=ACCOUNTS) as cluster, cluster.client("n1") as js:
+        url = f"127.0.0.1:{cluster.servers['n1'].client_port}"
+        nats = Tool("nats", home=tmp_path, base_args=["--server", url, "--no-context"])
+        names = [f"S{number}" for number in range(6)]
+        for name in names:
+            await js.create_stream_when_ready(name, num_replicas=3)
+            await cluster.transfer_leadership(name, to="n1", via="n1")
+        for number in range(12):
+            await js.create_consumer("S0", f"C{number}")
+        text = (await nats.run("consumer", "cluster", "balance", "S0")).text
+        assert "Balanced" in text and "Unable" not in text
+        text = (await nats.run("stream", "cluster", "balance")).text
+        assert "Balanced" in text and "Unable" not in text
+        for name in names:
+            await cluster.wait_for_new_leader(name, via="n1", excluding=())
+
+        async def are_spread() -> bool:
+            return len({(await cluster.cluster_info(name, via="n1")).get("leader") for name in names}) == 3
+
+        await eventually(are_spread, what="a leader on each node")
+
+
 async def choose_node_to_kill(names: list[str], leader: str, *, connected_to: str) -> str:
     """Choose a node that the CLI is not connected to, preferably the leader."""
     return leader if leader != connected_to else next(name for name in names if name != connected_to)

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from services.jetstream_node.cluster.roster import peer_id
+from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
@@ -92,7 +93,7 @@ def find_move_obstacle(context: ClusterContext, assignment: StreamAssignment) ->
         return MoveStatus(f"waiting for a server that can replace {leaving}", "blocked")
     needed = {peer for peer in assignment.peers if peer not in assignment.settled_peers}
     for peers in (assignment.settled_peers, assignment.peers):
-        if sum(map(context.is_online, peers)) <= len(peers) // 2:
+        if not has_quorum(peers, context.is_online):
             needed.update(peer for peer in peers if peer not in context.list_removed())
     offline = [peer for peer in needed if not context.is_online(peer)]
     return MoveStatus(f"waiting for {_join_names(context, offline)} to come online", "quorum") if offline else None

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.stored_sizes import StoredSizes
 from services.jetstream_node.meta.entries import Voter
 from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.meta.placement import Candidate, available_bytes, select_peers
@@ -30,6 +31,7 @@ class PeerSelector:
         self._unique_tag = unique_tag
         self.pending: Final = NodeLoads()
         """The streams that are placed but not committed yet."""
+        self.sizes: Final = StoredSizes()
 
     def place_new(self, config: StreamConfig, *, reply: bytes) -> tuple[int, ...]:
         """Select peers for a new stream, by default in the cluster of the client that waits on `reply`.
@@ -138,6 +140,7 @@ class PeerSelector:
         # The limits of the node and of the meta leader both apply, but neither evicts a replica.
         limits = self._nodes.local.max_ha_assets, self._nodes.peers().get(node_id, self._nodes.local).max_ha_assets
         is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers
+        capacity = node.memory_bytes if own is not None and own.config.storage == "memory" else node.file_bytes
         return Candidate(
             node_id=node_id,
             name=node.name,
@@ -148,6 +151,7 @@ class PeerSelector:
             streams=load.streams,
             memory_bytes=node.memory_bytes - load.memory_bytes,
             file_bytes=node.file_bytes - load.file_bytes,
+            is_too_small=placed is not None and self.sizes.would_overfill(placed, node_id, capacity=capacity),
             is_at_ha_limit=not is_counted and any(0 < limit <= load.ha_assets for limit in limits),
         )
 

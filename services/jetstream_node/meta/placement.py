@@ -5,7 +5,7 @@ Nodes with the fewest streams are preferred, which spreads both replicas and lea
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -32,6 +32,8 @@ class Candidate(Struct, frozen=True, kw_only=True):
     """It holds as many other replicated streams as `max_ha_assets` allows."""
     is_stalled: bool = False
     """Its disk is slow or hung."""
+    is_too_small: bool = False
+    """It has no room for what the stream already stores."""
     waived_tags: Collection[str] = ()
 
 
@@ -117,11 +119,16 @@ def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placemen
             return reasons.add_tag("tags not matched", name)
         if tag != name and name.lower() in tags:
             return reasons.add_tag("tags excluded", name)
-    if max(config.max_bytes, 0) > available_bytes(candidate, config):
+    if candidate.is_too_small or max(config.max_bytes, 0) > available_bytes(candidate, config):
         return reasons.add("insufficient storage")
     if candidate.is_at_ha_limit and config.num_replicas > 1:
         return reasons.add("miscellaneous issue")
     return True
+
+
+def has_quorum(peers: Sequence[int], is_online: Callable[[int], bool]) -> bool:
+    """Return whether a majority of `peers` is online."""
+    return sum(map(is_online, peers)) > len(peers) // 2
 
 
 def available_bytes(candidate: Candidate, config: StreamConfig) -> int:

@@ -121,6 +121,15 @@ def meta_rescue(payload: Mapping[str, str | int]) -> Advisory:
     return Advisory(subject=f"{_PREFIX}.SERVER.META_RESCUE", kind="meta_rescue", payload=payload)
 
 
+def server_removed(*, server: str, server_id: str, cluster: str) -> Advisory:
+    """A server has been removed from the meta group. `server_id` is empty if the meta leader has never heard from it."""
+    return Advisory(
+        subject=f"{_PREFIX}.SERVER.REMOVED",
+        kind="server_removed",
+        payload={"server": server, "server_id": server_id, "cluster": cluster},
+    )
+
+
 def _list_peers(cluster: ClusterInfo | MetaClusterInfo) -> list[PeerInfo]:
     """Return the leader and its followers, sorted by name."""
     peers = list(cluster.replicas or ())

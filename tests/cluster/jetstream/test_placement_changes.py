@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
+from collections import Counter
 
 import pytest
 
+from services.jetstream_node.api.meta_leader.moves import MOVES_AT_ONCE
 from tests.cluster.jetstream.test_placement import ACCOUNTS, TAGS, get_peer_names, is_settled, wait_for_stream
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
@@ -175,3 +178,95 @@ async def test_account_that_imports_the_api_or_has_lost_jetstream_gets_one_true_
         for server in cluster.servers.values():
             async with jetstream_client(server, "b") as js:
                 await js.expect_api_error("STREAM.INFO.S", 10039)
+
+
+async def test_move_avoids_a_node_that_the_stream_would_fill(tmp_path):
+    limit = "max_file_store: 3MB"
+    async with (
+        jetstream_cluster(tmp_path, more=ACCOUNTS, tags=TAGS, jetstream=limit) as cluster,
+        cluster.client("n1") as js,
+    ):
+        for name, tag in (("S", "az:1"), ("OTHER", "az:2")):
+            await js.create_stream(name, placement={"tags": [tag]})
+            await js.wait_for_stream_interest(f"{name}.a")
+            for _ in range(4):
+                assert "seq" in await js.publish(f"{name}.a", bytes(500_000))
+        refusal = await js.expect_api_error("STREAM.UPDATE.S", 10005, **CONFIG, placement={"tags": ["az:2"]})
+        assert "insufficient storage" in refusal
+        await js.api("STREAM.UPDATE.S", **CONFIG, placement={"tags": ["!az:1"]})
+        await wait_for_stream(js, "S", lambda info: get_peer_names(info) == {"n3"})
+
+
+async def test_evacuation_of_many_streams_spreads_them(tmp_path):
+    count = 3 * (MOVES_AT_ONCE + 2)
+    async with jetstream_cluster(tmp_path, more=ACCOUNTS) as cluster, cluster.client("n1") as js:
+        await cluster.wait_for_all_peers()
+        for number in range(count):
+            await js.create_stream(f"S{number}")
+        async with system_client(cluster.servers["n1"]) as system:
+            assert (await system.request("$JS.API.SERVER.EVACUATE", b'{"peer": "n3"}'))["success"]
+
+        async def count_hosts():
+            pages = [await js.try_api("STREAM.LIST", offset=offset) for offset in (0, 256)]
+            infos = [info for page in pages for info in page.get("streams") or []]
+            hosts = Counter(info["cluster"].get("leader") for info in infos if is_settled(info))
+            return hosts.total() == count and hosts
+
+        hosts = await eventually(count_hosts, within_s=60, what="all moves to end")
+        assert hosts.keys() == {"n1", "n2"} and abs(hosts["n1"] - hosts["n2"]) <= 1
+
+
+async def test_info_shows_a_peer_change_as_soon_as_it_is_accepted(tmp_path):
+    async with jetstream_cluster(tmp_path, count=4, more=ACCOUNTS) as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", num_replicas=3)
+        for _ in range(5):
+            info = await wait_for_stream(js, "S", lambda info: is_settled(info) and len(get_peer_names(info)) == 3)
+            leaving = info["cluster"]["replicas"][0]["name"]
+            await eventually(lambda peer=leaving: js.try_api("STREAM.PEER.EVACUATE.S", peer=peer), what="a spare node")
+            info = await js.api("STREAM.INFO.S")
+            assert not is_settled(info) or leaving not in get_peer_names(info)
+
+
+async def test_removal_of_a_server_is_announced(tmp_path):
+    async with (
+        jetstream_cluster(tmp_path, more=ACCOUNTS) as cluster,
+        system_client(cluster.servers["n1"]) as system,
+        system_client(cluster.servers["n1"]) as watcher,
+    ):
+        await cluster.wait_for_all_peers()
+        await lead_meta_group_on_n1(cluster)
+        async with system_client(cluster.servers["n3"]) as leaving:
+            server_id = leaving.server_id
+        await watcher.subscribe("$JS.EVENT.ADVISORY.SERVER.REMOVED")
+        await cluster.kill("n3")
+        assert (await system.request("$JS.API.SERVER.REMOVE", b'{"peer": "n3"}'))["success"]
+        advisory = (await watcher.next_message()).json()
+        assert advisory["type"] == "io.nats.jetstream.advisory.v1.server_removed"
+        assert (advisory["server"], advisory["server_id"], advisory["cluster"]) == ("n3", server_id, "C1")
+
+
+async def test_streams_return_after_empty_nodes_have_formed_a_meta_group(tmp_path):
+    async with jetstream_cluster(tmp_path) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream_when_ready("S", num_replicas=3)
+            await publish(js, 3)
+        await cluster.wait_caught_up("S", via="n1")
+        await cluster.kill(*cluster.names)
+        for name in ("n2", "n3"):
+            shutil.rmtree(cluster.store(name))
+        await cluster.start("n2", "n3")
+        await cluster.wait_ready()
+        await cluster.start("n1")
+        async with cluster.client("n2") as js:
+            await js.wait_for_messages("S", 3, within_s=60)
+
+
+async def test_repeated_step_downs_reach_every_replica(tmp_path):
+    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+        await js.create_stream_when_ready("S", num_replicas=3)
+        leaders = [await cluster.wait_for_new_leader("S", via="n1", excluding=())]
+        while len(set(leaders)) < 3:
+            assert len(leaders) < 8, leaders
+            await cluster.wait_caught_up("S", via="n1")
+            await js.api("STREAM.LEADER.STEPDOWN.S")
+            leaders.append(await cluster.wait_for_new_leader("S", via="n1", excluding=leaders[-1:]))

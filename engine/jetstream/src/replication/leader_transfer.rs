@@ -30,10 +30,14 @@ pub(crate) struct LeaderTransfers {
 }
 
 fn pick_transferee(raft: &Raft, group: u32, node: u32, now_ns: u64) -> Option<PeerId> {
-    let RaftStatus { voters, followers, .. } = raft.status(group, now_ns)?;
+    let RaftStatus { me, voters, followers, .. } = raft.status(group, now_ns)?;
     let eligible = followers.iter().filter(|follower| follower.alive && voters.contains(&follower.peer));
     let candidates = eligible.filter(|follower| node == 0 || follower.peer.node == node);
-    candidates.min_by_key(|follower| (follower.is_full, follower.lag)).map(|follower| follower.peer)
+    // Among equals the next node in a cycle wins, so that repeated step-downs reach every replica.
+    let distance = |peer: PeerId| peer.node.wrapping_sub(me.node);
+    candidates
+        .min_by_key(|follower| (follower.is_full, follower.lag, distance(follower.peer)))
+        .map(|follower| follower.peer)
 }
 
 impl LeaderTransfers {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -17,7 +19,9 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.decoding import decode, decode_optional
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
+from services.jetstream_node.schema.stream_config import Placement
 from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.advisories import Advisory, server_removed
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
@@ -36,7 +40,9 @@ class ClusterHandlers:
         registry: Registry,
         nodes: Membership,
         settings: NodeSettings,
+        advise: Callable[[int, Advisory], None],
     ) -> None:
+        self._advise = advise
         self._reconciler = reconciler
         self._meta = meta
         self._assigner = assigner
@@ -53,8 +59,13 @@ class ClusterHandlers:
         return Success()
 
     async def step_down_consumer(self, request: Request) -> Success:
-        """Step down as leader of the stream, because consumers share their stream's Raft group."""
+        """Step down as leader of the stream, because consumers share their stream's Raft group.
+
+        This node may be the preferred one: the step-down of another consumer of the stream has then moved this one too.
+        """
         request.consumer()
+        if self._parse_placement(request).preferred == self._nodes.local.name:
+            return Success()
         return await self.step_down(request)
 
     async def step_down_meta(self, request: Request) -> Success:
@@ -63,24 +74,29 @@ class ClusterHandlers:
         return Success()
 
     def _transfer_leadership(self, request: Request, group: int, members: tuple[int, ...]) -> None:
-        params = decode_optional(request.body, bodies.StepDown, strict=self._settings.options.strict)
+        placement = self._parse_placement(request)
         online = [announcement for announcement in self._nodes.online_nodes() if announcement.node_id in members]
         self._reconciler.transfer_leadership(
-            group, choose_transferee(params.placement, online, leader=self._nodes.local.node_id)
+            group, choose_transferee(placement, online, leader=self._nodes.local.node_id)
         )
+
+    def _parse_placement(self, request: Request) -> Placement:
+        return decode_optional(request.body, bodies.StepDown, strict=self._settings.options.strict).placement
 
     async def evacuate_peer(self, request: Request) -> Success:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
         async with self._assigner.lock:
-            node_id = self._parse_host(request)
-            await self._mover.evacuate_peer(request.account, request.stream(), node_id, now=request.now)
+            node_id, stream = self._parse_host(request), request.stream()
+            await self._mover.evacuate_peer(request.account, stream, node_id, now=request.now)
+        await self._mover.wait_until_reported([stream.group])
         return Success()
 
     async def remove_peer(self, request: Request) -> Success:
         """Like `evacuate_peer`, but a stream without a quorum resumes without the peer if that is down."""
         async with self._assigner.lock:
-            node_id = self._parse_host(request)
-            await self._mover.remove_peer(request.account, request.stream(), node_id, now=request.now)
+            node_id, stream = self._parse_host(request), request.stream()
+            await self._mover.remove_peer(request.account, stream, node_id, now=request.now)
+        await self._mover.wait_until_reported([stream.group])
         return Success()
 
     def _parse_host(self, request: Request) -> int:
@@ -151,14 +167,20 @@ class ClusterHandlers:
         """Remove a node from the meta group and reassign its streams where possible."""
         async with self._assigner.lock:
             node_id = self._parse_server(request)
+            last_seen = self._nodes.peers().get(node_id, self._nodes.local)
+            advisory = server_removed(
+                server=self._nodes.name_of(node_id),
+                server_id=last_seen.server_id if last_seen.node_id == node_id else "",
+                cluster=self._nodes.cluster_of(node_id),
+            )
             await self._meta.commit(entries.RemoveNode(node_id))
-            await self._mover.replace_removed(node_id, now=request.now)
+            self._advise(request.account.number, advisory)
+        await self._mover.replace_removed(node_id, now=request.now)
         return Success()
 
     async def evacuate_server(self, request: Request) -> Success:
         """Move a node's streams to other nodes, leaving it in the meta group."""
-        async with self._assigner.lock:
-            await self._mover.evacuate(self._parse_server(request), now=request.now)
+        await self._mover.evacuate(self._parse_server(request), now=request.now)
         return Success()
 
     def _parse_server(self, request: Request) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -20,9 +19,13 @@ from services.jetstream_node.streams.advisories import domain_leader_elected
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
 from services.shared.system.jetstream_status import ApiBacklog
+from services.shared.telemetry.boundary import Boundary
+from services.shared.telemetry.log import Logger
 from services.shared.wire.times import rfc3339
 
 RECONCILE_INTERVAL_S: Final = 1.0
+REVIEW_INTERVAL_S: Final = 30.0
+"""A reconciliation is repeated this often without a change, because a node may have got room for a replica."""
 
 
 class MetaLeaderTasks:
@@ -48,8 +51,7 @@ class MetaLeaderTasks:
         """Finish the previous meta leader's work and announce the election."""
         await self._assigner.abort_stale_restores(self._store.incarnation)
         for node_id in list(self._machine.removed):
-            async with self._assigner.lock:
-                await self._mover.replace_removed(node_id, now=rfc3339(time.time_ns()))
+            await self._mover.replace_removed(node_id, now=rfc3339(time.time_ns()))
         if self._context is not None and self._publisher.system is not None:
             cluster = build_meta_info(
                 self._context,
@@ -64,15 +66,21 @@ class MetaLeaderTasks:
         """Place the replicas that streams lack."""
         await self._mover.reconcile(now=rfc3339(time.time_ns()))
 
-    async def keep_reconciling(self, nodes: Membership, leaders: LeaderTracker) -> None:
+    async def keep_reconciling(self, nodes: Membership, leaders: LeaderTracker, log: Logger) -> None:
         """While this node is the meta leader, reconcile the placement after each change of the assignments or nodes."""
         machine, handled = self._machine, None
         while True:
             await trio.sleep(RECONCILE_INTERVAL_S)
             if not machine.unsettled or not leaders.is_leader(META):
                 continue
-            inputs = machine.applied, [(nodes.is_online(each), nodes.is_absent(each)) for each in machine.nodes]
+            states = [(nodes.is_online(each), nodes.is_absent(each)) for each in machine.nodes]
+            inputs = machine.applied, states, trio.current_time() // REVIEW_INTERVAL_S
             if inputs != handled:
-                with suppress(ApiError):  # no longer the leader
-                    await self.reconcile_placement()
-                    handled = inputs
+                handled = inputs
+                with Boundary(log, "a reconciliation of placement"):
+                    try:
+                        await self.reconcile_placement()
+                    except ApiError as error:
+                        handled = None
+                        if leaders.is_leader(META):
+                            log.warn(f"JetStream cannot place the missing replicas yet: {error.description}")
