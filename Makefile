@@ -108,10 +108,11 @@ test-docker: build tools wheel ## Run the container tests on this host's Docker 
 test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
 
-oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, topologies and migrations with it
+oracle: check-test-prerequisites build tools wheel ## Check the tests' expectations against nats-server, and run generated JetStream sequences, cluster operations, topologies and migrations with it
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --count 5000 --jobs 2
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.placement --count 1000 --jobs 8
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
 	$(BIN)/python -m tests.operations.generated_migrations --count 200
 

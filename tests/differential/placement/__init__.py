@@ -1,0 +1,1 @@
+"""Generated cluster operations, on natsfleet and on nats-server (see README.md)."""
