@@ -20,6 +20,10 @@ impl Holds {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     #[inline]
     pub(super) fn contains(&self, seq: u64) -> bool {
         self.0.contains_key(&seq)

@@ -83,6 +83,11 @@ impl<B: BlockStorage> Contents<B> {
         if ctx.config.retention != Retention::Interest || seqs.is_empty() {
             return;
         }
+        // Nothing can keep a message. A purge would also drop the list of lost ones, which a release keeps.
+        let is_unused = self.consumers.len() == 0 && self.holds.is_empty() && self.store.lost().seqs.is_empty();
+        if is_unused && from <= totals.first_seq {
+            return self.remove_before(seqs.end);
+        }
         let release = match (self.store.subjects_len() as u64) < (seqs.end - seqs.start).min(totals.messages) / 2 {
             true => Release::Subjects { from: seqs.start, next_id: 0, seqs: 0..0 },
             false => Release::Range(seqs),

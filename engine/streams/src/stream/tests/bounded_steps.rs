@@ -106,6 +106,7 @@ fn lower_limits_are_enforced_in_steps() {
         (json!({"retention": "interest"}), 0),
     ] {
         let mut harness = Harness::new(json!({}));
+        harness.add_consumer("idle", "a.none.*", "explicit");
         harness.fill_groups(2, 500, "");
         harness.now_ns += 2 * SECOND;
         let entry = harness.entry_for(json!({"update": {"config": config(limit.clone())}}));
@@ -132,12 +133,25 @@ fn interest_stream_releases_a_backlog_in_steps_and_ignores_an_idle_consumer() {
     let mut harness = Harness::new(extra.clone());
     harness.add_consumer("away", "a.>", "explicit");
     harness.add_consumer("idle", "a.none.*", "explicit");
+    harness.add_consumer("stays", "a.other.*", "explicit");
     harness.fill_groups(3, 3, "");
     let entry = harness.entry_for(json!({"delete_consumer": {"name": "idle"}}));
     assert_eq!((harness.commit_in_steps(entry, extra.clone()), harness.stream.messages()), (1, MESSAGES));
     let entry = harness.entry_for(json!({"delete_consumer": {"name": "away"}}));
     assert!(harness.commit_in_steps(entry, extra) > 10);
     assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
+fn interest_stream_without_consumers_is_emptied_in_one_step() {
+    let extra = json!({"retention": "interest"});
+    let mut harness = Harness::new(extra.clone());
+    harness.add_consumer("last", "a.>", "explicit");
+    harness.fill_groups(3, 3, "");
+    let entry = harness.entry_for(json!({"delete_consumer": {"name": "last"}}));
+    assert_eq!((harness.commit_in_steps(entry, extra), harness.stream.messages()), (1, 0));
+    let totals = harness.stream.store().totals();
+    assert_eq!((totals.first_seq, totals.last_seq, totals.bytes), (MESSAGES + 1, MESSAGES, 0));
 }
 
 #[test]
