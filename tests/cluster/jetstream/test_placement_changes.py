@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from services.jetstream_node.api.meta_leader.moves import MOVES_AT_ONCE
+from services.jetstream_node.api.meta_leader.move_commits import MOVES_AT_ONCE
 from tests.cluster.jetstream.test_placement import ACCOUNTS, TAGS, get_peer_names, is_settled, wait_for_stream
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client

@@ -179,7 +179,6 @@ class StreamRun:
             if (await self._info()).get("cluster", {}).get("leader") == peer:
                 return True
             await self._js.api(f"STREAM.LEADER.STEPDOWN.{self.name}", within_s=2, placement={"preferred": peer})
-            await trio.sleep(0.3)
             return False
 
         await eventually(is_leader, within_s=60, what=f"{peer} to lead")

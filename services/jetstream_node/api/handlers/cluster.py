@@ -88,7 +88,7 @@ class ClusterHandlers:
         async with self._assigner.lock:
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.evacuate_peer(request.account, stream, node_id, now=request.now)
-        await self._mover.wait_until_reported([stream.group])
+        await self._mover.wait_until_reported(stream)
         return Success()
 
     async def remove_peer(self, request: Request) -> Success:
@@ -96,7 +96,7 @@ class ClusterHandlers:
         async with self._assigner.lock:
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.remove_peer(request.account, stream, node_id, now=request.now)
-        await self._mover.wait_until_reported([stream.group])
+        await self._mover.wait_until_reported(stream)
         return Success()
 
     def _parse_host(self, request: Request) -> int:

@@ -6,20 +6,18 @@ replaced. Callers hold the assigner's lock, unless a method says otherwise.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.api.meta_leader.assignments import Move, StreamAssigner
+from services.jetstream_node.api.meta_leader.move_commits import MoveCommitter
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta.formats import require_format
 from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.rpc.messages import GetUsage, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -30,15 +28,6 @@ ABANDON_FORMAT: Final = 6
 """The first stored format in which an update can give up replicas."""
 NAMES_MAX: Final = 10
 """The number of streams that an error names."""
-MOVES_AT_ONCE: Final = 128
-"""The moves that share a commit. Other requests get the lock in between."""
-SIZES_VALID_S: Final = 1.0
-MEASURE_TIMEOUT_S: Final = 1.0
-REPORT_TIMEOUT_S: Final = 0.5
-
-
-def _list_new_peers(stream: Stream, move: Move) -> list[int]:
-    return [peer for peer in move.peers if peer not in stream.assignment.hosts]
 
 
 class StreamMover:
@@ -58,24 +47,7 @@ class StreamMover:
         self._selector = selector
         self._nodes = nodes
         self._rpc = rpc
-        self._registry = registry
-        self._measured_s = -math.inf
-
-    async def _measure(self) -> None:
-        """Ask the leaders for the sizes of all streams, unless they have just been asked."""
-        if trio.current_time() < self._measured_s + SIZES_VALID_S or len(self._machine.nodes) <= 1:
-            return
-        usages: dict[int, Usage] = {}
-        with trio.move_on_after(MEASURE_TIMEOUT_S):  # a node hangs, and the earlier sizes must do
-            usages = await self._rpc.call_leaders(list(self._registry.by_group), GetUsage())
-        streams = (stream for _, stream in self._registry.by_group.values())
-        self._selector.sizes.update(streams, {group: usage.bytes for group, usage in usages.items()})
-        self._measured_s = trio.current_time()
-
-    def _admit(self, stream: Stream, move: Move) -> Move:
-        """Count a stream's size on its new nodes, for the moves that are planned before the next measurement."""
-        self._selector.sizes.add_replicas(stream, _list_new_peers(stream, move))
-        return move
+        self._commits = MoveCommitter(assigner, selector, rpc, registry)
 
     async def plan_update(self, stream: Stream, config: StreamConfig) -> Move | None:
         """Return the move that a new replica count or placement needs, otherwise None.
@@ -87,17 +59,19 @@ class StreamMover:
         if scales and moves:
             raise ApiError(ErrorCode.MOVE_AND_SCALE)
         if scales or moves:
-            await self._measure()
-        if scales:
-            return self._admit(stream, await self._plan_scaling(stream, config))
-        if moves:
-            self._check_movable(stream)
-            return self._admit(stream, Move(self._selector.place(stream, config)))
+            await self._commits.measure()
+            move = await self._plan_scaling(stream, config) if scales else self._plan_placement(stream, config)
+            self._commits.reserve(stream, move)
+            return move
         self._selector.check_growth(stream, config)
         if not any(self._list_quorums(stream)):
             is_offline = not any(map(self._nodes.is_online, stream.assignment.hosts))
             raise ApiError(ErrorCode.STREAM_OFFLINE if is_offline else ErrorCode.UNAVAILABLE)
         return None
+
+    def _plan_placement(self, stream: Stream, config: StreamConfig) -> Move:
+        self._check_movable(stream)
+        return Move(self._selector.place(stream, config))
 
     async def _plan_scaling(self, stream: Stream, config: StreamConfig) -> Move:
         """A node that is down gets no replica now. `reconcile` adds the missing ones later."""
@@ -134,27 +108,23 @@ class StreamMover:
         if not all(self._list_quorums(stream)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
 
-    async def _commit(self, account: Account, stream: Stream, move: Move, now: str) -> None:
-        await self._assigner.update(account, stream, stream.config, now=now, move=self._admit(stream, move))
-
-    async def wait_until_reported(self, groups: Sequence[int]) -> None:
-        """Wait until the leaders have applied the committed moves, so that stream info shows them. This needs no lock."""
-        with trio.move_on_after(REPORT_TIMEOUT_S):
-            await self._rpc.call_leaders(groups, GetUsage())
+    async def wait_until_reported(self, stream: Stream) -> None:
+        """Wait until the stream's info shows a committed move. This needs no lock."""
+        await self._commits.wait_until_reported([stream.group])
 
     async def move_off(self, account: Account, stream: Stream, node_id: int, tags: Sequence[str], *, now: str) -> None:
         """Move a stream off `node_id`, to nodes with `tags`, without changing its configuration."""
-        await self._measure()
+        await self._commits.measure()
         peers = self._selector.move_off(stream, node_id, tags)
         self._check_movable(stream)
-        await self._commit(account, stream, Move(peers), now)
+        await self._commits.commit(account, stream, Move(peers), now)
 
     async def evacuate_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
         """Move a stream's replica from `node_id` to another node."""
         if not any(self._list_quorums(stream)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        await self._measure()
-        await self._commit(account, stream, Move(self._selector.replace_peer(stream, node_id)), now)
+        await self._commits.measure()
+        await self._commits.commit(account, stream, Move(self._selector.replace_peer(stream, node_id)), now)
 
     async def remove_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
         """Like `evacuate_peer`, but a stream without a quorum stops waiting for `node_id` if that node is down."""
@@ -163,9 +133,9 @@ class StreamMover:
             return
         if not any(map(self._nodes.is_online, stream.assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        await self._measure()
+        await self._commits.measure()
         move = await self._plan_rescue(stream, self._selector.replace_peer(stream, node_id), [node_id])
-        await self._commit(account, stream, move, now)
+        await self._commits.commit(account, stream, move, now)
 
     async def cancel(self, account: Account, stream: Stream, *, now: str) -> None:
         """Restore the peers, the replica count and the placement from before a move. Other changes stay."""
@@ -188,31 +158,6 @@ class StreamMover:
         except ApiError:
             return tuple(peer for peer in stream.assignment.peers if peer != node_id)
 
-    async def _move_each(self, groups: Sequence[int], plan: Callable[[Account, Stream], Move | None], now: str) -> None:
-        """Plan and commit the moves of many streams, a batch at a time. This takes the lock for each batch."""
-        failures: list[ApiError] = []
-
-        async def commit(account: Account, stream: Stream, move: Move, added: Sequence[int]) -> None:
-            config = stream.config
-            try:
-                await self._assigner.update(account, stream, config, now=now, move=move)
-            except ApiError as error:
-                failures.append(error)
-            finally:
-                self._selector.pending.record(config, added, -1)
-
-        for start in range(0, len(groups), MOVES_AT_ONCE):
-            async with self._assigner.lock, trio.open_nursery() as nursery:
-                await self._measure()
-                for group in groups[start : start + MOVES_AT_ONCE]:
-                    if (registered := self._registry.by_group.get(group)) and (move := plan(*registered)):
-                        account, stream = registered
-                        added = _list_new_peers(stream, self._admit(stream, move))
-                        self._selector.pending.record(stream.config, added, 1)
-                        nursery.start_soon(commit, account, stream, move, added)
-            if failures:
-                raise failures[0]
-
     async def evacuate(self, node_id: int, *, now: str) -> None:
         """Move all streams off a node. It keeps a replica for which there is no other node yet, until there is one.
 
@@ -231,8 +176,8 @@ class StreamMover:
             staying.append(f"'{account.name} > {stream.name}'")
             return None
 
-        await self._move_each(groups := self._list_hosted(node_id), plan, now)
-        await self.wait_until_reported(groups)
+        await self._commits.commit_each(groups := self._list_hosted(node_id), plan, now)
+        await self._commits.wait_until_reported(groups)
         if staying:
             raise ApiError(
                 ErrorCode.PEER_REMAP_FAILED,
@@ -255,11 +200,13 @@ class StreamMover:
             peers = self._plan_without(stream, node_id) if node_id in assignment.peers else assignment.peers
             return Move(peers) if peers and (has_survivor or all(self._list_quorums(stream))) else None
 
-        await self._move_each(self._list_hosted(node_id), plan, now)
+        await self._commits.commit_each(self._list_hosted(node_id), plan, now)
 
     async def reconcile(self, *, now: str) -> None:
         """Bring the peers of each stream closer to its replica count. This takes the lock."""
-        await self._move_each(list(self._machine.unsettled), lambda _, stream: self._plan_reconciliation(stream), now)
+        await self._commits.commit_each(
+            list(self._machine.unsettled), lambda _, stream: self._plan_reconciliation(stream), now
+        )
 
     def _plan_reconciliation(self, stream: Stream) -> Move | None:
         """Drop the new peers that keep a stream from growing because they are absent, and add the missing ones."""
