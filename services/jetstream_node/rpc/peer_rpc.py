@@ -120,6 +120,9 @@ class PeerRpc:
 
     async def commit(self, entry: MetaEntry) -> None:
         """Commit a meta entry through the meta leader and wait until it is applied locally."""
+        # Without a leader the request would be lost, and the caller could not repeat it before its timeout.
+        if not await self._server.knows_leader(META):
+            raise ApiError(ErrorCode.UNAVAILABLE)
         committed = await self.call_leader(META, Commit(entry))
         await self._meta.wait_applied(committed.index, timeout_s=TIMEOUT_S)
 

@@ -119,6 +119,10 @@ class RpcServer:
         is_member = group == META or (assignment is not None and local_id in assignment.hosts)
         return is_member and await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S) == local_id
 
+    async def knows_leader(self, group: int) -> bool:
+        """Return whether a group of this node has a leader, after waiting for an election to finish."""
+        return bool(await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S))
+
     def leads_now(self, group: int) -> bool:
         """Like `leads`, but does not wait for an election."""
         return self._leaders.is_leader(group)

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from services.jetstream_node.meta.entries import Barrier
 from services.jetstream_node.rpc.messages import GetUsage, LedTotals, RequestFailure, RpcResponse, Usage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
@@ -34,6 +35,7 @@ def make_rpc(
     parts: list[Any] = [
         SimpleNamespace(
             leads=AsyncMock(return_value=leads_first),
+            knows_leader=AsyncMock(return_value=False),
             leads_now=lambda group: leads_later,
             execute=execute,
             execute_on_led_groups=AsyncMock(return_value={}),
@@ -83,3 +85,11 @@ async def test_local_call_is_repeated_only_after_a_step_down() -> None:
         await make_rpc([USAGE], leads_first=True, leads_later=True, execute=execute).call_leader(5, GetUsage())
     assert execute.await_count == 1
     assert await make_rpc([USAGE], leads_first=True, execute=execute).call_leader(5, GetUsage()) == Usage(3, 4)
+
+
+async def test_commit_is_not_sent_while_there_is_no_meta_leader() -> None:
+    """A node that started first would otherwise wait out that request after the others have formed the group."""
+    rpc = make_rpc([USAGE])
+    with pytest.raises(ApiError):
+        await rpc.commit(Barrier())
+    assert await rpc.call_leader(5, GetUsage()) == Usage(3, 4)
