@@ -29,6 +29,9 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 const OUTGOING_MAX: usize = 8;
 /// Delay before a failed snapshot is retried.
 const RETRY_NS: u64 = 1_000_000_000;
+/// A snapshot waits this long for a moment without a checkpoint. After that, the worker waits for the checkpoint.
+const CHECKPOINT_WAIT_NS: u64 = 2_000_000_000;
+const CHECKPOINT_POLL_NS: u64 = 1_000_000;
 
 /// A snapshot being sent to a follower.
 struct OutgoingSnapshot {
@@ -55,6 +58,8 @@ pub(crate) struct SnapshotTransfers {
     /// Followers waiting for a snapshot.
     queued: VecDeque<(u32, PeerId)>,
     retry_at_ns: u64,
+    /// Since when the first queued snapshot has waited for its stream's checkpoints.
+    waiting_since_ns: Option<u64>,
     /// Staging files of incoming snapshots.
     incoming: BTreeMap<u32, BlockFiles>,
     storing: BTreeMap<u32, Storing>,
@@ -88,6 +93,7 @@ impl SnapshotTransfers {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
             retry_at_ns: 0,
+            waiting_since_ns: None,
             incoming: BTreeMap::new(),
             storing: BTreeMap::new(),
             dirs,
@@ -172,6 +178,14 @@ impl SnapshotTransfers {
             if replicas.is_busy(group) {
                 return self.queued.push_back((group, to));
             }
+            let now_ns = self.clock.elapsed_ns();
+            if replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
+                && now_ns < *self.waiting_since_ns.get_or_insert(now_ns) + CHECKPOINT_WAIT_NS
+            {
+                self.retry_at_ns = now_ns + CHECKPOINT_POLL_NS;
+                return self.queued.push_front((group, to));
+            }
+            self.waiting_since_ns = None;
             let is_permitted = may_replace(raft, replicas, group, to.node);
             let Some(replica) = replicas.get_mut(group) else { continue };
             if !is_permitted {

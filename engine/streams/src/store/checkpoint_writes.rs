@@ -6,7 +6,7 @@
 use super::files::{BlockStorage, FileName, StorageError};
 use super::page_files::{PageFiles, Reuse};
 use super::segment::Segment;
-use super::{index_file, state_file, Store};
+use super::{index_file, Store};
 use crate::encoding::pieces::{Piece, Pieces};
 
 /// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
@@ -121,24 +121,14 @@ fn remove(files: &mut impl BlockStorage, name: FileName, error: &mut Option<Stri
 impl<B: BlockStorage> Store<B> {
     /// Writes a checkpoint that includes the caller's `extra`, replacing the older of the two.
     pub fn checkpoint(&mut self, extra: impl Into<Pieces>) -> Result<(), StorageError> {
-        match self.options.in_memory {
-            true => Ok(()),
-            false => self.write_checkpoint(extra.into(), |_| ()),
+        if self.options.in_memory {
+            return Ok(());
         }
-    }
-
-    /// Writes a checkpoint, and returns a state file for it that needs no page files.
-    pub(super) fn checkpoint_for_export(&mut self, extra: Pieces) -> Result<Vec<u8>, StorageError> {
-        self.write_checkpoint(extra, state_file::encode_whole)
-    }
-
-    fn write_checkpoint<T>(&mut self, extra: Pieces, read: impl FnOnce(&[Piece]) -> T) -> Result<T, StorageError> {
         // A rewrite holds up secure deletes. If it has failed, the next one repeats it.
         self.finish_rewrite(true);
-        let mut writes = self.prepare_checkpoint(extra)?;
-        let from_image = read(&writes.image);
+        let mut writes = self.prepare_checkpoint(extra.into())?;
         writes.perform(&mut self.blocks);
-        self.complete_checkpoint(writes).map(|()| from_image)
+        self.complete_checkpoint(writes)
     }
 
     /// Makes the next two checkpoints write all pages again, because a page file may be damaged.

@@ -1,4 +1,4 @@
-//! Snapshot export and import: a checkpoint's files, in chunks.
+//! Snapshot export and import: the files of a checkpoint that the sender does not write, in chunks.
 //!
 //! Blocks are append-only, so they can be exported while the store is in use. The exported blocks are kept, with their
 //! erased records, until the export ends. The receiver opens the complete set of files as its own store.
@@ -6,12 +6,13 @@
 //! Each block is verified before it is sent, and newly found damage ends the export. The state file lists the damage that
 //! was known at the start, so the receiver never takes it for intact data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::damage::BlockImage;
 use super::erasure::Erasures;
 use super::files::{BlockStorage, FileName, StorageError};
+use super::state_file::CHECKSUM_BYTES;
 use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -19,8 +20,7 @@ use crate::encoding::pieces::Pieces;
 /// An export in progress.
 #[derive(Debug)]
 pub struct Export {
-    /// The state file. It holds the whole checkpoint, so no page file is sent.
-    state: Vec<u8>,
+    state: StateReader,
     files: Vec<(FileName, u64)>,
     blocks: Arc<BTreeSet<u64>>,
     offset: u64,
@@ -28,6 +28,36 @@ pub struct Export {
     corrupt: SeqSet,
     /// What the state file lists as securely deleted. It is not sent.
     erased: Erasures,
+}
+
+/// Yields a state file that holds a whole checkpoint, so no page file is sent. It copies only what is read.
+#[derive(Debug)]
+struct StateReader {
+    pieces: VecDeque<Arc<Vec<u8>>>,
+    /// The position in the first piece.
+    at: usize,
+    checksum: u32,
+}
+
+impl StateReader {
+    /// Fills `buffer` with the next bytes. The checksum follows the last piece.
+    fn read(&mut self, mut buffer: &mut [u8]) {
+        while !buffer.is_empty() {
+            if self.pieces.is_empty() {
+                self.pieces.push_back(Arc::new(self.checksum.to_le_bytes().into()));
+            }
+            let rest = &self.pieces[0][self.at..];
+            let (filled, unfilled) = buffer.split_at_mut(rest.len().min(buffer.len()));
+            filled.copy_from_slice(&rest[..filled.len()]);
+            self.checksum = crc32c::crc32c_append(self.checksum, filled);
+            self.at += filled.len();
+            if filled.len() == rest.len() {
+                self.pieces.pop_front();
+                self.at = 0;
+            }
+            buffer = unfilled;
+        }
+    }
 }
 
 impl Export {
@@ -38,12 +68,20 @@ impl Export {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
+    /// Starts an export whose checkpoint includes `extra`. Must be followed by [`Store::end_export`].
+    ///
+    /// This syncs nothing, but waits for a running checkpoint, which writes index files. An index without a file is sent
+    /// in the state file.
     pub fn export(&mut self, extra: impl Into<Pieces>) -> Result<Export, StorageError> {
-        let bytes = self.checkpoint_for_export(extra.into())?;
-        let state = FileName::State(((self.checkpoints - 1) % 2) as u8);
+        self.finish_checkpoint(true).transpose()?;
+        self.flush();
+        if let Some(error) = &self.write_error {
+            return Err(error.clone());
+        }
+        let image = self.encode_image(extra.into());
+        let length = image.bytes() + CHECKSUM_BYTES;
         // Files are sent in reverse order. The state file goes last, so an incomplete import cannot be opened.
-        let mut files = vec![(state, bytes.len() as u64)];
+        let mut files = vec![(FileName::State((self.checkpoints % 2) as u8), length as u64)];
         for segment in &self.segments {
             files.push((FileName::Block(segment.block), u64::from(segment.end)));
             if segment.has_file() {
@@ -53,7 +91,7 @@ impl<B: BlockStorage> Store<B> {
         let blocks = Arc::new(self.segments.iter().map(|segment| segment.block).collect());
         self.exports.push(Arc::clone(&blocks));
         Ok(Export {
-            state: bytes,
+            state: StateReader { pieces: image.into_shared().into(), at: 0, checksum: 0 },
             files,
             blocks,
             offset: 0,
@@ -98,9 +136,9 @@ impl<B: BlockStorage> Store<B> {
                 )),
                 other => other,
             };
-            match (name, export.state.get(export.offset as usize..export.offset as usize + size)) {
-                (FileName::State(_), Some(state)) => buffer.copy_from_slice(state),
-                (FileName::Block(block), _) => {
+            match name {
+                FileName::State(_) => export.state.read(buffer),
+                FileName::Block(block) => {
                     let (block, start) = ((block, self.compressed.contains(&block)), export.offset as usize);
                     buffer.copy_from_slice(&BlockImage::read_without_faults(&self.blocks, block, start..start + size)?);
                     export.erased.hide(block.0, export.offset, buffer);
@@ -122,7 +160,7 @@ impl<B: BlockStorage> Store<B> {
         Err(StorageError::Failed(found.to_string()))
     }
 
-    /// A damaged index is written again by the checkpoint of the next export.
+    /// A damaged index is written again by the next checkpoint. Until then, exports send it in the state file.
     fn verify_index(&mut self, block: u64, length: u64) -> Result<(), StorageError> {
         if index_file::read(&self.blocks, block, length).is_some() {
             return Ok(());
@@ -139,6 +177,12 @@ impl<B: BlockStorage> Store<B> {
         self.exports.retain(|blocks| !Arc::ptr_eq(blocks, &export.blocks));
         if self.options.in_memory {
             self.overwrite_erased();
+            // A memory stream has no checkpoint that would do this.
+            for (name, since) in std::mem::take(&mut self.obsolete) {
+                if !self.is_unreferenced(name, since) || self.blocks.remove(name).is_err() {
+                    self.obsolete.push((name, since));
+                }
+            }
         }
     }
 }

@@ -45,7 +45,10 @@ pub(super) fn read_extent(blocks: &impl BlockStorage, segment: &Segment, slot: u
 }
 
 pub(super) fn push_u32s(out: &mut Vec<u8>, numbers: &[u32]) {
-    out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+    let start = out.len();
+    out.resize(start + size_of_val(numbers), 0);
+    // Unlike a flattened iterator, this compiles to a copy of memory.
+    out[start..].as_chunks_mut().0.iter_mut().zip(numbers).for_each(|(bytes, number)| *bytes = number.to_le_bytes());
 }
 
 pub(super) fn to_u32s(bytes: &[u8]) -> Vec<u32> {

@@ -94,6 +94,8 @@ use work::Work;
 
 /// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
+/// The newest full blocks, whose summaries are left to the next checkpoint.
+const UNSUMMARIZED_MAX: usize = 2;
 /// A sparse index of fewer messages is no larger than the summary of a dense one.
 const DENSE_MESSAGES_MIN: u64 = 128;
 /// An index file takes eight bytes for each slot, so this bounds its size per message.
@@ -406,6 +408,13 @@ impl<B: BlockStorage> Store<B> {
             segment.shrink();
         }
         self.trim_segment(self.segments.len().saturating_sub(1));
+        // With rare checkpoints, the next one would have to summarize many blocks in one step.
+        let behind = self.segments.iter_mut().rev().nth(UNSUMMARIZED_MAX);
+        if let Some(segment) = behind.filter(|segment| segment.sparse.is_none() && !segment.has_file()) {
+            if !self.options.keeps_indexes && !self.options.in_memory {
+                segment.summarize();
+            }
+        }
         std::mem::take(&mut self.tail)
     }
 

@@ -18,7 +18,7 @@ use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::pieces::{self, Piece};
 use crate::formats::{self, PAGED_STATE, PAGES, STATE};
 
-const CHECKSUM_BYTES: usize = size_of::<u32>();
+pub(super) const CHECKSUM_BYTES: usize = size_of::<u32>();
 /// The magic and the checkpoint's number, with which an image and both kinds of state file start.
 const NUMBERED_BYTES: usize = STATE.bytes.len() + size_of::<u64>();
 /// The size of a page file's entry in a state file.

@@ -425,6 +425,19 @@ fn export_keeps_only_its_own_blocks() {
 }
 
 #[test]
+fn export_writes_no_checkpoint_and_frees_a_memory_stream_afterwards() {
+    for in_memory in [false, true] {
+        let (mut store, _) = Store::open(MemoryBlocks::default(), options(in_memory)).unwrap();
+        (0..100).for_each(|n| _ = store.append(n, b"a.x", b"", b"0123456789"));
+        let export = store.export(b"").unwrap();
+        assert!(store.blocks.list().unwrap().iter().all(|(name, _)| matches!(name, FileName::Block(_))));
+        store.clear();
+        store.end_export(export);
+        assert_eq!(store.blocks.list().unwrap().is_empty(), in_memory);
+    }
+}
+
+#[test]
 fn export_is_a_point_in_time_snapshot() {
     for in_memory in [false, true] {
         let (mut store, _) = Store::open(MemoryBlocks::default(), options(in_memory)).unwrap();
