@@ -29,11 +29,13 @@ pub(super) struct Retention {
     moves: BTreeMap<GroupId, RangeInclusive<u64>>,
     /// No further follower is given up before this time, so that the last one's segments are removed first.
     settled_ns: u64,
+    /// The group of that follower.
+    given_up: Option<GroupId>,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { bytes_max: u64::MAX, moves: BTreeMap::new(), settled_ns: 0 }
+        Self { bytes_max: u64::MAX, moves: BTreeMap::new(), settled_ns: 0, given_up: None }
     }
 }
 
@@ -102,6 +104,10 @@ impl Replica {
     pub(super) fn abort_snapshots_to(&mut self, node: u32, ctx: &mut Context<'_>) {
         let group = self.group;
         for progress in self.leader_state_mut().into_iter().flat_map(|leader_state| &mut leader_state.followers) {
+            if progress.peer.node == node {
+                // If it has lost its log, it never answers under this peer ID, which then needs no snapshot.
+                progress.answered_ns = None;
+            }
             if progress.peer.node == node && matches!(progress.state, ProgressState::Snapshot(_)) {
                 progress.become_probe(progress.next);
                 ctx.abort_snapshots(group, vec![progress.peer]);
@@ -145,20 +151,28 @@ impl<F: WalFiles> MultiRaft<F> {
         } else {
             None
         };
-        if let Some((group, cause)) = over_limit.filter(|_| now_ns >= self.retention.settled_ns) {
-            self.retention.settled_ns = now_ns + 2 * self.settings.heartbeat_ns;
+        let is_oldest = |replica: &Replica| replica.log.oldest_segment() == self.wal.oldest();
+        // An entry that is not retained pins the oldest segment.
+        let blocks = |replica: &Replica| {
+            is_oldest(replica)
+                && replica.retained_after().is_none_or(|(after, _)| {
+                    self.wal.oldest().is_some_and(|oldest| replica.log.indexes_in(oldest, after).next().is_some())
+                })
+        };
+        // Waiting frees nothing more once another follower of the same group pins the oldest segment.
+        let is_settled = |group| {
+            let last = self.replicas.get(&group).filter(|_| self.retention.given_up == Some(group));
+            now_ns >= self.retention.settled_ns || last.is_some_and(|replica| is_oldest(replica) && !blocks(replica))
+        };
+        if let Some((group, cause)) = over_limit.filter(|&(group, _)| is_settled(group)) {
+            (self.retention.settled_ns, self.retention.given_up) =
+                (now_ns + 2 * self.settings.heartbeat_ns, Some(group));
             return self.give_up_slowest(group, cause, now_ns);
         }
 
         let retained_bytes: u64 = self.retaining().map(|replica| replica.log.record_bytes()).sum();
         let is_due = self.is_flushing() || excess_bytes > SPARSE_MULTIPLE * retained_bytes;
-        // While an entry that is not retained pins the oldest segment too, a move would only add to the WAL.
-        let blocks = |replica: &Replica| {
-            replica.log.oldest_segment() == self.wal.oldest()
-                && replica.retained_after().is_none_or(|(after, _)| {
-                    self.wal.oldest().is_some_and(|oldest| replica.log.indexes_in(oldest, after).next().is_some())
-                })
-        };
+        // While a replica blocks the oldest segment, a move would only add to the WAL.
         if is_due && self.retention.moves.is_empty() && !self.replicas.values().any(|replica| blocks(replica)) {
             let retained = |replica: &Replica| Some((replica.group, replica.retained_after()?.0 + 1..=replica.stable));
             self.retention.moves = self.retaining().filter(pins).filter_map(retained).collect();

@@ -263,6 +263,19 @@ fn retention_ends_at_the_disk_limit_and_a_later_copy_succeeds() {
 }
 
 #[test]
+fn second_follower_is_given_up_at_once_if_the_first_has_freed_nothing() {
+    let mut wiped = Wiped::new(5, 2, r#"{"name":"S","subjects":["a"],"max_bytes":2097152}"#);
+    limit_store(&mut wiped.cluster, wiped.leader, 3 * MIB);
+    wiped.cluster.worker(wiped.leader).raft.set_catch_up_limit(4 << 10);
+    wiped.cluster.pass_seconds(1);
+    wiped.run_until(|wiped| wiped.cluster.warnings().len() == 1, |wiped| wiped.write(GROUP, 4));
+    let first_ns = wiped.cluster.worker(wiped.leader).clock.elapsed_ns();
+    wiped.run_until(|wiped| wiped.cluster.warnings().len() == 2, |wiped| wiped.write(GROUP, 16));
+    let waited_ns = wiped.cluster.worker(wiped.leader).clock.elapsed_ns() - first_ns;
+    assert!(waited_ns < 150_000_000, "{waited_ns} ns on the simulated clock");
+}
+
+#[test]
 fn secure_delete_in_another_stream_does_not_wait_for_the_copy() {
     let mut wiped = Wiped::new(3, 1, LIMITED);
     wiped.open_other_stream();
