@@ -19,6 +19,8 @@ from services.shared.wire.json_text import encode_json
 
 MALFORMED = [b"", b"[]", b'{"by":"x"}', b'{"done":"x"}', b'{"done":{"x":1,"tiers":1}}', b'{"refused":[1]}']
 USAGE = b'{"by":2,"done":{"bytes":3,"consumers":4}}'
+MOVING = 7
+"""A group that is moving to the local node."""
 
 
 def make_rpc(
@@ -42,7 +44,7 @@ def make_rpc(
         ),
         SimpleNamespace(request=request),
         SimpleNamespace(online_nodes=lambda: [SimpleNamespace(node_id=number) for number in (1, 2, 3)]),
-        SimpleNamespace(machine=SimpleNamespace(applied=1)),
+        SimpleNamespace(machine=SimpleNamespace(applied=1, by_group={MOVING: SimpleNamespace(settled_peers=(2, 3))})),
         SimpleNamespace(system=1, subjects=ClusterSubjects(cluster="C", domain="")),
         SimpleNamespace(node_id=1, meta_id=9),
     ]
@@ -93,3 +95,8 @@ async def test_commit_is_not_sent_while_there_is_no_meta_leader() -> None:
     with pytest.raises(ApiError):
         await rpc.commit(Barrier())
     assert await rpc.call_leader(5, GetUsage()) == Usage(3, 4)
+
+
+async def test_node_that_a_stream_moves_to_asks_the_leader_without_waiting_for_an_election() -> None:
+    rpc = make_rpc([USAGE], leads_first=True)
+    assert await rpc.call_leader(MOVING, GetUsage()) == Usage(3, 4)
