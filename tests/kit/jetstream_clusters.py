@@ -58,6 +58,8 @@ class JetStreamCluster:
         """Power loss simulators, by node name."""
         self.disks: dict[str, SlowDisk] = {}
         """Controls for the latency of the stores, by node name."""
+        self.builds: dict[str, Path] = {}
+        """The virtual environment of another build, by node name. It applies from the node's next start."""
 
     @property
     def names(self) -> list[str]:
@@ -77,6 +79,7 @@ class JetStreamCluster:
             self._kind,
             config=self._config(name),
             more_environment=self._environment(name),
+            build=self.builds.get(name),
             listen=FREE_PORT if networks is None else f"{self._host(name)}:-1",
             network="" if networks is None else networks.namespace(name),
         )

@@ -103,6 +103,7 @@ class Server:
         subcommand: str = "server",
         wrapper: Sequence[str] = (),
         executable: str = "",
+        build: Path | None = None,
     ) -> None:
         self.kind = kind
         self.host = listen.rpartition(":")[0]
@@ -118,8 +119,11 @@ class Server:
         self.write_config(config)
         flags = ["-c", str(self.config_path), "--ports_file_dir", str(self.folder), *args]
         environment = server_environment() | dict(more_environment or {})
-        # LD_PRELOAD and wrappers need a real exec, so they cannot use the fork server.
-        use_fork_server = kind is ServerKind.NATSFLEET and "LD_PRELOAD" not in environment and not wrapper
+        if build is not None:
+            del environment["PYTHONPATH"]
+            executable, flags = str(build / "bin/natsfleet"), [subcommand, *flags]
+        # LD_PRELOAD, wrappers and other builds need a real exec, so they cannot use the fork server.
+        use_fork_server = kind is ServerKind.NATSFLEET and "LD_PRELOAD" not in environment and not (wrapper or build)
         self._process = (
             warm_starts().start(
                 subcommand, *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
@@ -288,7 +292,7 @@ def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Serve
     """Start a server and wait until it is ready, or fail with its log. The caller must call `stop()`.
 
     Options: `args` (flags), `files` (name to contents, written to `$FOLDER`), `monitoring` (HTTP on a free port),
-    `listen`, `network` (a network namespace), `more_environment`, `subcommand`.
+    `listen`, `network` (a network namespace), `more_environment`, `subcommand`, `build` (another virtual environment).
     """
     server = Server(kind, config=config, **options)
     try:
