@@ -22,6 +22,8 @@ from services.tools.command import progress
 TOLERANCE: Final = 0.1
 """A node may have this much more than the average."""
 FRUITLESS_ROUNDS_MAX: Final = 2
+"""The rounds in a row after which every node may have as many clients as before."""
+ROUNDS_MAX: Final = 20
 CLOSES_PER_SECOND: Final = 200
 """Bounds the handshakes and logins that the other nodes must do."""
 STEP_SHARE: Final = 0.05
@@ -75,15 +77,14 @@ async def spread_clients(client: Client, member: Node) -> str:
     """Spread the clients of `member`'s cluster, and return a summary. Raise CommandError if they do not move."""
     nodes = await _list_nodes(client, member.cluster) if member.cluster else [member]
     counts = await _count_clients(client, nodes)
-    closed, fruitless, least = 0, 0, math.inf
+    closed, earlier = 0, list[Mapping[Node, int]]()
     while surplus := find_surplus(counts):
-        fruitless = 0 if sum(surplus.values()) < least else fruitless + 1
-        least = min(least, sum(surplus.values()))
-        if fruitless == FRUITLESS_ROUNDS_MAX:
+        if len(earlier) == ROUNDS_MAX or earlier[-FRUITLESS_ROUNDS_MAX:] == [counts] * FRUITLESS_ROUNDS_MAX:
             raise CommandError(
                 f"the clients stay uneven after {closed} closed connection(s): {_describe(counts)}. A client moves "
                 "only if it can reach another node; MQTT and WebSocket clients are left alone"
             )
+        earlier.append(counts)
         progress(f"Clients: {_describe(counts)}")
         step = min(math.ceil(sum(counts.values()) * STEP_SHARE), STEP_MAX)
         for node, count in surplus.items():
