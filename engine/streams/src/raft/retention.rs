@@ -29,13 +29,13 @@ pub(super) struct Retention {
     moves: BTreeMap<GroupId, RangeInclusive<u64>>,
     /// No further follower is given up before this time, so that the last one's segments are removed first.
     settled_ns: u64,
-    /// The group of that follower.
-    given_up: Option<GroupId>,
+    /// That follower, and the others of its group that were given up with it.
+    given_up: Vec<(GroupId, PeerId)>,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { bytes_max: u64::MAX, moves: BTreeMap::new(), settled_ns: 0, given_up: None }
+        Self { bytes_max: u64::MAX, moves: BTreeMap::new(), settled_ns: 0, given_up: Vec::new() }
     }
 }
 
@@ -159,14 +159,23 @@ impl<F: WalFiles> MultiRaft<F> {
                     self.wal.oldest().is_some_and(|oldest| replica.log.indexes_in(oldest, after).next().is_some())
                 })
         };
-        // Waiting frees nothing more once another follower of the same group pins the oldest segment.
-        let is_settled = |group| {
-            let last = self.replicas.get(&group).filter(|_| self.retention.given_up == Some(group));
-            now_ns >= self.retention.settled_ns || last.is_some_and(|replica| is_oldest(replica) && !blocks(replica))
-        };
-        if let Some((group, cause)) = over_limit.filter(|&(group, _)| is_settled(group)) {
-            (self.retention.settled_ns, self.retention.given_up) =
-                (now_ns + 2 * self.settings.heartbeat_ns, Some(group));
+        let slowest = over_limit.and_then(|(group, cause)| {
+            let replica = self.replicas.get(&group)?;
+            let (follower, given_up) = ((group, replica.retained_after()?.1), &self.retention.given_up);
+            // Waiting frees no more disk space once another follower of the same group pins the oldest segment.
+            let is_next = matches!(cause, GiveUpCause::DiskLimit { .. })
+                && given_up.iter().any(|earlier| earlier.0 == group)
+                && !given_up.contains(&follower)
+                && is_oldest(replica)
+                && !blocks(replica);
+            (is_next || now_ns >= self.retention.settled_ns).then_some((follower, cause))
+        });
+        if let Some((follower @ (group, _), cause)) = slowest {
+            if now_ns >= self.retention.settled_ns {
+                self.retention.settled_ns = now_ns + 2 * self.settings.heartbeat_ns;
+                self.retention.given_up.clear();
+            }
+            self.retention.given_up.push(follower);
             return self.give_up_slowest(group, cause, now_ns);
         }
 
