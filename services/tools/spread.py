@@ -22,7 +22,7 @@ from services.tools.command import progress
 TOLERANCE: Final = 0.1
 """A node may have this much more than the average."""
 FRUITLESS_ROUNDS_MAX: Final = 2
-"""The rounds in a row after which every node may have as many clients as before."""
+"""The command gives up after this many rounds in a row that leave all counts unchanged."""
 ROUNDS_MAX: Final = 20
 CLOSES_PER_SECOND: Final = 200
 """Bounds the handshakes and logins that the other nodes must do."""

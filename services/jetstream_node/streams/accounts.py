@@ -29,7 +29,7 @@ def update_accounts(accounts: dict[int, Account], options: Options, numbers: Acc
     for each in options.accounts:
         account = accounts[numbers.number(each.name)]
         imported = [] if account.limits or account.is_system else [local_filter(one.to) for one in each.service_imports]
-        # A leafnode answers for such an account, although the requests name no domain or this node's.
+        # With an empty default domain, or this node's own, a leafnode answers the account. This node must stay silent.
         if not account.limits and options.default_js_domain.get(each.name) in ("", options.js_domain.name):
             imported.append("$JS.>")
         account.imported_api = tuple(subject for subject in imported if overlap(subject, "$JS.>"))
