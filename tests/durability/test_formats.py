@@ -12,6 +12,7 @@ from tests.conformance.jetstream.test_snapshots import restore, take_snapshot
 from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.format_5_state import check_order
 from tests.durability.format_6_state import check_message_ids
+from tests.durability.format_7_state import check_full_bucket
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -45,6 +46,8 @@ async def test_store_opens(fleet, version, name):
             await check_order(js, place)
         if version >= 6 and not jetstream:
             await check_message_ids(js)
+        if version >= 7:
+            await check_full_bucket(js)
         if version >= 4 and not jetstream:
             await js.create_consumer("LARGE", "reader")
             await js.pull("LARGE", "reader", len(LARGE_PAYLOADS))

@@ -13,6 +13,7 @@ import trio
 from tests.durability.format_2_state import write_state
 from tests.durability.format_5_state import write_order
 from tests.durability.format_6_state import write_message_ids
+from tests.durability.format_7_state import write_full_bucket
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -65,6 +66,8 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "WAL", count)
         if version >= 5:
             await write_order(js, "WAL", count)
+        if version >= 7:
+            await write_full_bucket(js, count)
         if version >= 4 and not jetstream:
             await write_payload_file(js, fleet.folder)
 

@@ -14,12 +14,14 @@ pub enum Format {
     V2 = 2,
     /// Adds consumers that are ordered by key. Stored format 6 changes only files, and uses this version too.
     V5 = 5,
+    /// A full `discard: new` stream accepts a delete or purge marker that makes room.
+    V7 = 7,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V5;
-    const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V5];
+    pub const NEWEST: Self = Self::V7;
+    const ALL: [Self; 4] = [Self::V1, Self::V2, Self::V5, Self::V7];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
@@ -112,7 +114,7 @@ mod tests {
 
     #[test]
     fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        assert_eq!([1, 2, 3, 4, 5, 6].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5, 5]);
+        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5, 5, 7]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::counters::{check_increment, Counter};
 use super::format1;
 use super::schedules::{check_cancellation, check_definition};
 use super::validation::{
-    check_discard_new, check_message_size, check_totals, parse_rollup, require, Rollup, StagedTotals,
+    check_discard_new, check_message_size, check_totals, makes_room, parse_rollup, require, Rollup, StagedTotals,
 };
 use super::Ingest;
 use crate::api::{ApiError, Discard, StreamContext};
@@ -222,6 +222,10 @@ impl Candidate<'_> {
                 Check::Room | Check::Totals if config.discard == Discard::New => {
                     let (size, rolls_up) =
                         (contents.size_of(&directives.rewrite(message)), directives.rollup.is_some());
+                    let may_make_room = ctx.format >= Format::V7 && self.staged.is_none();
+                    if may_make_room && makes_room(contents.store(), config, message, size, directives.rollup) {
+                        continue;
+                    }
                     if matches!(check, Check::Totals) {
                         check_totals(contents.store(), config, message.subject, size, rolls_up, staged)?;
                     } else if ctx.format == Format::V1 || !contents.lacks_interest(message.subject, ctx) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::Counter;
 use crate::api::{ApiError, Discard, StreamConfig, API_LEVEL};
-use crate::encoding::headers::PublishHeaders;
+use crate::encoding::headers::{fields, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
@@ -107,6 +107,33 @@ pub(super) fn parse_rollup(
         let value = String::from_utf8_lossy(value).to_lowercase();
         Err(ApiError::new(ErrorCode::RollupFailed, format!("rollup value invalid: {value:?}")))
     }
+}
+
+/// Returns whether a message deletes or purges a key of a bucket, and removes at least as much as it adds.
+pub(super) fn makes_room(
+    store: &Store<impl BlockStorage>,
+    config: &StreamConfig,
+    message: &InboundMessage<'_>,
+    size: u64,
+    rollup: Option<Rollup>,
+) -> bool {
+    /// The longest history of a key.
+    const HISTORY_MAX: usize = 64;
+    let is_marker = |(name, value): (&[u8], &[u8])| name == b"KV-Operation" && matches!(value, b"DEL" | b"PURGE");
+    let has_limit = config.max_bytes > 0 || config.max_msgs > 0;
+    if !has_limit || !message.payload.is_empty() || !fields(message.headers).any(is_marker) {
+        return false;
+    }
+    let Some(subject) = store.subject_by_name(message.subject) else { return false };
+    let is_at_limit = config.max_msgs_per_subject > 0 && subject.count as i64 >= config.max_msgs_per_subject;
+    let removed: u64 = match rollup {
+        Some(_) => store.seqs_of(subject).take(HISTORY_MAX).filter_map(|seq| store.size_of(seq)).sum(),
+        None if is_at_limit && !config.discard_new_per_subject => {
+            store.first_of(subject.id).and_then(|oldest| store.size_of(oldest)).unwrap_or(0)
+        }
+        None => return false,
+    };
+    removed >= size || config.max_bytes <= 0 || store.totals().bytes + size <= config.max_bytes as u64 + removed
 }
 
 /// Rejects a publish to a full `discard: new` stream, unless it replaces an older message on its subject.

@@ -53,7 +53,7 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Reads a removed message whose record is still in its block, for a replica that has not removed it yet.
+    /// Reads a removed message whose record is still in its block, for a reader that has not got that far yet.
     pub(crate) fn removed_message(&mut self, seq: u64) -> Option<Message<'_>> {
         let (at, slot) = self.locate(seq)?;
         self.read_slot(at, slot, seq).ok()
@@ -141,9 +141,12 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns the message that an entry takes as the last one of a subject. A replay passes over lost ones.
     pub(crate) fn last_for_entry(&self, subject: &[u8]) -> Option<u64> {
-        let Subject { id, from, last, .. } = self.subject_by_name(subject)?;
-        let mut seqs = std::iter::successors(Some(last), |&seq| (seq > from).then(|| self.previous_of(id, seq))?);
-        seqs.find(|&seq| !self.is_lost_to_replay(seq))
+        self.seqs_of(self.subject_by_name(subject)?).find(|&seq| !self.is_lost_to_replay(seq))
+    }
+
+    /// Iterates over the messages of a subject, newest first.
+    pub(crate) fn seqs_of(&self, Subject { id, from, last, .. }: Subject<'_>) -> impl Iterator<Item = u64> + '_ {
+        std::iter::successors(Some(last), move |&seq| (seq > from).then(|| self.previous_of(id, seq))?)
     }
 
     /// Pins the last message of a subject, if it has any.
