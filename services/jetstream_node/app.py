@@ -45,6 +45,8 @@ def run(plan: RolePlan) -> int:
         text = f"Can't start JetStream: {error}"
         if isinstance(error, PermissionError) and (path := error.filename or plan.options.store_dir):
             text = f"{text}. {describe_denied_access(path)}"
+        elif isinstance(error, NotADirectoryError | FileExistsError):
+            text = f"Can't start JetStream: storage directory is not a directory: {error}"
         if channel is not None:
             channel.send(Failed(text=text))
         else:

@@ -23,7 +23,6 @@ from services.jetstream_node.streams.accounts import limit_storage
 from services.jetstream_node.transport.tags import (
     ANNOUNCEMENT_TAG,
     BACKUP_TAG,
-    RELAY_TAG,
     RESPONSE_TAG,
     RPC_TAG,
     USAGE_TAG,
@@ -34,7 +33,6 @@ from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import (
     PACKET,
-    PARKED_TAG,
     REJECTED_TAG,
     REQUEST_TAG,
     SOLE_REQUEST_TAG,
@@ -44,10 +42,10 @@ from services.shared.engine.operations import META, BatchLimits, SetBatchLimits,
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
-TRANSFER_TIMEOUT_S: Final = 1.0
+TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
 DRAIN_TIMEOUT_S: Final = 0.2
-"""Time allowed after those transfers for in-flight requests to finish or be handed off."""
+"""Time allowed after those transfers for in-flight requests to finish."""
 REMOVAL_TIMEOUT_S: Final = 10.0
 """Time that startup waits for the streams that are not this node's to be removed or quarantined."""
 
@@ -69,8 +67,6 @@ class JetStreamNode:
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
             SOLE_REQUEST_TAG: api.server.on_message,
-            RELAY_TAG: api.server.on_relayed,
-            PARKED_TAG: api.server.on_parked,
             REJECTED_TAG: api.server.on_rejected,
             RESPONSE_TAG: core.requester.on_message,
             BACKUP_TAG: api.backups.on_message,
@@ -99,6 +95,7 @@ class JetStreamNode:
             core.meta_group,
             core.leaders,
             core.reconciler,
+            core.transfers,
             core.incidents,
             core.rotation,
             self._role_exit.halt,
@@ -107,6 +104,7 @@ class JetStreamNode:
         notifications = NotificationHandler(
             core.registry, core.lifecycle, core.source_links, core.leaders, nursery, core.resources.log
         )
+        await nursery.start(core.transfers.run, self._api.server.wait_answered)
         nursery.start_soon(core.store.run, events, notifications.handle, name="streams")
         for part in (self._api.server, core.source_links, self._api.backups, core.rpc_server):
             await nursery.start(part.run)
@@ -117,8 +115,6 @@ class JetStreamNode:
                     Subscription(system, subjects.raft(core.leaders.local_id), PACKET),
                     Subscription(system, HELLO, ANNOUNCEMENT_TAG),
                     Subscription(system, subjects.rpc, RPC_TAG),
-                    Subscription(system, subjects.handoff, REQUEST_TAG),
-                    Subscription(system, subjects.relay, RELAY_TAG),
                     Subscription(system, subjects.usage, USAGE_TAG),
                 ]
             )
@@ -183,7 +179,7 @@ class JetStreamNode:
             return
         if core.settings.auto_finalize:
             core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
-            maintenance = Maintenance(machine, core.nodes, core.leaders, core.reconciler, core.rpc)
+            maintenance = Maintenance(machine, core.nodes, core.leaders, core.reconciler, core.transfers, core.rpc)
             nursery.start_soon(maintenance.finalize_when_possible)
         else:
             core.resources.log.warn(
@@ -234,8 +230,9 @@ class JetStreamNode:
         replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
         led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
         for group in led_groups:
-            core.reconciler.transfer_leadership(group, ANY_FOLLOWER)
+            core.transfers.start(group, ANY_FOLLOWER)
         await core.reconciler.wait_transferred(led_groups, timeout_s=TRANSFER_TIMEOUT_S)
+        await core.claims.wait_forwarded()
 
     async def shut_down(self) -> None:
         """Hand off leadership and requests, inform the peers and checkpoint the meta state."""
@@ -259,6 +256,7 @@ class JetStreamNode:
 
     def on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()
+        self._core.claims.review()
         self._core.reconciler.suspend(is_suspended)
 
     def restart(self) -> None:

@@ -151,7 +151,7 @@ class JetStreamService:
     def _start_clustering(self, nursery: trio.Nursery) -> None:
         core = self._core
         if not core.settings.standalone:
-            nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.reconciler)
+            nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.transfers)
         if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
             subjects = core.publisher.subjects
             core.store.subscribe(
@@ -183,7 +183,7 @@ class JetStreamService:
         await self._router.info_received.wait()
         if core.settings.standalone:
             await served.wait()
-        # In a cluster, peers defer requests to this node as soon as it is back online.
+        # In a cluster, peers leave requests to this node as soon as it is back online.
         self._subscriptions.enable()
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
             await served.wait()
@@ -316,7 +316,9 @@ class JetStreamService:
         info = self._router.info
         self._core.meta_group.supercluster.on_router_info(info)
         disconnected = tuple(sorted(info.disconnected_accounts))
-        self._core.nodes.update_local(replace(self._core.nodes.local, disconnected_accounts=disconnected))
+        self._core.nodes.update_local(
+            replace(self._core.nodes.local, disconnected_accounts=disconnected, follows_claims=info.follows_claims)
+        )
         self._core.nodes.announce()
         if info.joins_nats_server:
             self._core.meta_group.forbid_bootstrap()

@@ -19,11 +19,9 @@ from services.jetstream_node.api.maintenance import Maintenance
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.api.serving.backup_access import BackupAccess
-from services.jetstream_node.api.serving.claims import ApiClaims
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handlers
 from services.jetstream_node.api.serving.engine_reads import EngineReads
-from services.jetstream_node.api.serving.parking import RequestParking
 from services.jetstream_node.api.serving.routing import RequestRouter
 from services.jetstream_node.api.serving.server import ApiServer
 from services.jetstream_node.backup.transfer import BackupTransfers
@@ -45,10 +43,12 @@ from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.monitoring.pages import MonitoringPages
 from services.jetstream_node.monitoring.streamz import StreamLister
 from services.jetstream_node.monitoring.system_endpoints import SystemEndpoints
+from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.disk_stalls import DiskStallWatch
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.resources import NodeResources, cluster_subjects
 from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -96,8 +96,8 @@ class Core(Struct, frozen=True, kw_only=True):
     incidents: IncidentReporter
     disk_stalls: DiskStallWatch
     reads: EngineReads
-    parking: RequestParking
-    claims: ApiClaims
+    claims: Claims
+    transfers: LeaderTransfers
     usage: UsageExchange
 
 
@@ -131,10 +131,9 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     def on_leader_change(group: int) -> None:
         reads.revoke(group)
         claims.on_leader_change(group)
-        parking.release()
+        transfers.on_leader_change(group)
 
     registry, leaders = Registry(accounts), LeaderTracker(file.node_id, on_leader_change)
-    parking = RequestParking(worker, leaders)
     dead_letters = DeadLetterSubjects(publisher.subjects, system=publisher.system)
     wakeups = WakeupBatcher(resources.engine)
     store = WorkerClient(
@@ -151,7 +150,6 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     def on_change(change: AssignmentChange) -> None:
         registry.apply(change)
         reads.on_assignment_change(change)
-        parking.release()
         usage.on_assignment_change(change)
         reconciler.on_assignment_change(change)
         meta_group.announce_first_stream()
@@ -181,7 +179,6 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         advise=publisher.advise,
         hold_output=wakeups.hold,
     )
-    reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log, domain=domain)
     local = Announcement(
         node_id=worker.peer_id.node,
         storage_epoch=worker.peer_id.storage_epoch,
@@ -196,10 +193,15 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         store_format_max=STORE_FORMAT_MAX,
         guest_of=file.guest_of,
         has_gateway=not settings.standalone and options.gateway is not None and options.gateway.port != 0,
+        follows_claims=True,
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
     reads = EngineReads(worker, accounts, leaders, nodes, settings)
-    claims = ApiClaims(worker, leaders, nodes, meta.machine, system=publisher.system)
+    claims = Claims(worker, interest, registry, leaders, nodes, meta.machine, log, system=publisher.system)
+    transfers = LeaderTransfers(store, leaders, claims, lifecycle)
+    reconciler = Reconciler(
+        meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, claims=claims, log=log, domain=domain
+    )
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(
         cluster=settings.cluster,
@@ -240,10 +242,10 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         rpc_server=rpc_server,
         rpc=PeerRpc(rpc_server, requester, nodes, meta, publisher, file),
         reads=reads,
-        parking=parking,
         claims=claims,
+        transfers=transfers,
         incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
-        disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, log),
+        disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, transfers, log),
         usage=usage,
     )
 
@@ -282,7 +284,7 @@ def build_api(core: Core) -> Api:
             ),
         ),
         ClusterHandlers(
-            core.reconciler, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
+            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
         ),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
         ImportHandler(store, max_payload=settings.max_payload),
@@ -302,7 +304,6 @@ def build_api(core: Core) -> Api:
         settings,
         log,
         reads=core.reads,
-        parking=core.parking,
         claims=core.claims,
         backup_access=access,
     )
@@ -342,7 +343,7 @@ def build_monitoring(
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
         GroupReporter(core.store, machine, core.nodes, leaders, health, inspector, core.info_builder.context),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
-        Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
+        Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc),
         log=core.resources.log,
         collect_counts=core.reads.collect_counts,
     )

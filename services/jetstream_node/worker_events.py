@@ -12,6 +12,7 @@ from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.storage.key_rotation import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.shared.engine.operations import META
@@ -30,6 +31,7 @@ class WorkerEvents:
         meta_group: MetaGroup,
         leaders: LeaderTracker,
         reconciler: Reconciler,
+        transfers: LeaderTransfers,
         incidents: IncidentReporter,
         rotation: KeyRotation,
         halt: Callable[[str], None],
@@ -41,6 +43,7 @@ class WorkerEvents:
         self._meta_group = meta_group
         self._leaders = leaders
         self._reconciler = reconciler
+        self._transfers = transfers
         self._incidents = incidents
         self._rotation = rotation
         self._halt = halt
@@ -70,6 +73,9 @@ class WorkerEvents:
             self._meta_group.on_role_change(role)
         else:
             self._reconciler.on_role_change(group, role)
+
+    def on_transfer_change(self, group: int, *, is_active: bool) -> None:
+        self._transfers.on_change(group, is_active=is_active)
 
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Report a completed membership change to the reconciler."""

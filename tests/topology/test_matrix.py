@@ -14,13 +14,14 @@ from tests.topology.backup_scenarios import incremental_backup
 from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.key_order_scenarios import key_order
 from tests.topology.layouts import LAB_LAYOUTS, LAYOUTS, helm_supercluster, leafnodes
+from tests.topology.leader_change_scenarios import step_downs
 from tests.topology.mqtt_scenarios import mqtt_session, with_mqtt
 from tests.topology.rate_limit_scenarios import rate_limited_publisher, with_limited_users
 from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
 
-OWN_SCENARIOS = (dead_letters, key_order, api_reads_after_write, incremental_backup)
+OWN_SCENARIOS = (dead_letters, key_order, api_reads_after_write, incremental_backup, step_downs)
 
 
 def has_mqtt(place, kind):

@@ -15,6 +15,7 @@
 //! | [`imports`] | Compiled stream and service imports |
 //! | [`mqtt`] | The MQTT codec and sessions |
 //! | [`monitoring`] | Events, counters and views for the control plane |
+//! | `claims` | The leaders of Raft groups, and the messages that wait for one |
 //! | `accounts` | The account table |
 //! | [`connections`] | Connections, their output, timers and subscriptions |
 //! | `cluster` | Routes, gateways, leafnodes |
@@ -24,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
+mod claims;
 mod cluster;
 pub mod collections;
 pub mod connections;

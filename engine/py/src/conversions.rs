@@ -9,7 +9,7 @@ use crate::convert::{class, fields, instance, unknown_variant, variant, Converte
 use crate::interface::*;
 
 impl FromPy for handover::Admission {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, mqtt, rate_limits })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cid, account, permissions, options, payload_max, subs_max, ping_interval_ns, auth_timeout_ns, timeouts, first_pong_info, metadata, client_info, system, kind, route_accounts, connect_optional, no_auth_rule, remote, leaf, origin_support, peer_hash, interest_only, jetstream, natsfleet, claims, mqtt, rate_limits })) }
 }
 impl FromPy for handover::LeafnodeInfo {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { cluster, isolated })) }
@@ -66,7 +66,7 @@ impl FromPy for handover::ConnectOptions {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { verbose, pedantic, echo, headers, no_responders })) }
 }
 impl FromPy for handover::RateLimit {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { key, messages_per_s, bytes_per_s })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { key, messages_per_s, bytes_per_s, refuses })) }
 }
 impl FromPy for handover::WsOptions {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { compress, masked_input, binary_only, frame_bytes_max, fragment_compressed, message_bytes_max })) }
@@ -209,7 +209,7 @@ impl ToPy for views::PublishOutcome {
 }
 impl ToPy for views::RateView {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
-        Self { messages_per_s, bytes_per_s, waited_ns, waiting_since_ns } => instance!(py, views.RateView(messages_per_s, bytes_per_s, waited_ns, waiting_since_ns)),
+        Self { messages_per_s, bytes_per_s, waited_ns, refused, waiting_since_ns } => instance!(py, views.RateView(messages_per_s, bytes_per_s, waited_ns, refused, waiting_since_ns)),
     } }
 }
 impl ToPy for views::Receiver {
@@ -546,6 +546,7 @@ impl FromPy for operations::Operation {
         "SetRemoved" => fields!(value, Self::SetRemoved { nodes }),
         "ChangeMembers" => fields!(value, Self::ChangeMembers { group, change_id, nodes }),
         "TransferLeadership" => fields!(value, Self::TransferLeadership { group, node }),
+        "CompleteTransfer" => fields!(value, Self::CompleteTransfer { group, forwards_pulls }),
         "ConfirmLeadership" => fields!(value, Self::ConfirmLeadership { group }),
         "Rescue" => fields!(value, Self::Rescue { group, quorum, for_ns }),
         "CreateMeta" => fields!(value, Self::CreateMeta {  }),
@@ -726,6 +727,7 @@ impl ToPy for stream_events::StreamEvent {
         Self::MetaEntryCommitted { index, data } => instance!(py, stream_events.MetaEntryCommitted(index, data)),
         Self::MetaSnapshotReceived { index, state } => instance!(py, stream_events.MetaSnapshotReceived(index, state)),
         Self::RoleChanged { group, role, leader, term } => instance!(py, stream_events.RoleChanged(group, role, leader, term)),
+        Self::TransferChanged { group, is_active } => instance!(py, stream_events.TransferChanged(group, is_active)),
         Self::MembershipChanged { group, change_id, nodes } => instance!(py, stream_events.MembershipChanged(group, change_id, nodes)),
         Self::StreamNotified { group, notification } => instance!(py, stream_events.StreamNotified(group, notification)),
         Self::IncidentReported { group, incident } => instance!(py, stream_events.IncidentReported(group, incident)),

@@ -259,6 +259,16 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.close(cid, reason.0, text.as_deref()));
     }
 
+    /// Starts to note the requests of the present clients, for `close_when_answered`.
+    fn track_requests(&self) {
+        self.submit(|engine, _| engine.track_requests());
+    }
+
+    /// Closes a client for the server's shutdown once its requests have been answered, or after about 2 s.
+    fn close_when_answered(&self, cid: u64) {
+        self.submit(move |engine, now_ns| engine.close_when_answered(cid, now_ns));
+    }
+
     /// Sends an INFO line to the connections that accept asynchronous INFO.
     fn send_info(&self, cids: Vec<u64>, info: Vec<u8>) {
         self.forwarder

@@ -27,7 +27,7 @@ pub mod rule_specs {
 
 /// The messages and subscriptions of the control plane, and the parts of a subscription's tag.
 pub mod messages {
-    pub use natsfleet_core::role_link::api_gate::{PARKED_TAG, REJECTED_TAG, REQUEST_TAG, SOLE_REQUEST_TAG};
+    pub use natsfleet_core::role_link::api_gate::{REJECTED_TAG, REQUEST_TAG, SOLE_REQUEST_TAG};
     pub use natsfleet_core::role_link::stream_input::{
         ACK, DEAD_LETTER, DIRECT_GET, FLOW, KIND_BITS, PACKET, PUBLISH, PULL, SOURCED,
     };

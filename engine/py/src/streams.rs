@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use natsfleet_core::engine::Engine;
+use natsfleet_core::role_link::stream_input::Record;
 use natsfleet_jetstream::storage::encryption::Keys;
 use natsfleet_jetstream::{NodeConfig, Streams};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::convert::{In, Out};
-use crate::engine::ForwardingEngine;
+use crate::engine::{ForwardingEngine, Message};
 use crate::interface::commands::Command;
 use crate::interface::operations::{DataKey, Operation, PeerId, TierUsage};
 use crate::interface::queries::Query;
@@ -177,14 +178,28 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.unwatch_interest(watch));
     }
 
-    /// Keeps the API requests for a stream, or the meta leader's reads if its name is empty, from the control plane.
-    fn park_api_requests(&self, py: Python<'_>, account: u32, stream: String, for_ns: u64) {
-        self.submit(py, move |engine, now_ns| engine.park_api_requests(account, stream.as_bytes(), now_ns + for_ns));
+    /// Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports
+    /// interest once the messages that they have already sent have arrived.
+    fn suspend_claims(&self, py: Python<'_>, group_key: u64, watch: u64) {
+        self.submit(py, move |engine, _| engine.suspend_claims(group_key, watch));
     }
 
-    /// Stops parking API requests, and delivers the recent ones.
-    fn release_api_requests(&self, py: Python<'_>) {
-        self.submit(py, |engine, now_ns| engine.release_api_requests(now_ns));
+    /// Tells this node's router that a group will not be claimed again.
+    fn end_claims(&self, py: Python<'_>, group_key: u64) {
+        self.submit(py, move |engine, _| engine.end_claims(group_key));
+    }
+
+    /// Has `watch` report interest once no message waits in this node's router.
+    fn await_forwarding(&self, py: Python<'_>, watch: u64) {
+        self.submit(py, move |engine, _| engine.await_forwarding(watch));
+    }
+
+    /// Sends an API request on to the leader of a group.
+    fn forward_request(&self, py: Python<'_>, group_key: u64, request: In<Message>) {
+        self.submit(py, move |engine, _| {
+            let Message { account, subject, payload, reply, headers } = &request.0;
+            engine.forward_request(group_key, *account, &Record { tag: 0, subject, reply, headers, payload });
+        });
     }
 
     /// Checkpoints the largest changed streams (ADR-0042) and stops the thread.

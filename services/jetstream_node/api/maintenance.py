@@ -15,13 +15,14 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
 
 TRANSFERS_AT_ONCE: Final = 64
-TRANSFER_TIMEOUT_S: Final = 1.5
+TRANSFER_TIMEOUT_S: Final = 2.0
 TRANSFER_ATTEMPTS: Final = 3
 FINALIZE_RETRY_S: Final = 1.0
 ANY_FOLLOWER: Final = 0
@@ -37,12 +38,19 @@ class Maintenance:
     """Executes maintenance requests on this node."""
 
     def __init__(
-        self, machine: MetaStateMachine, nodes: Membership, leaders: LeaderTracker, reconciler: Reconciler, rpc: PeerRpc
+        self,
+        machine: MetaStateMachine,
+        nodes: Membership,
+        leaders: LeaderTracker,
+        reconciler: Reconciler,
+        transfers: LeaderTransfers,
+        rpc: PeerRpc,
     ) -> None:
         self._machine = machine
         self._nodes = nodes
         self._leaders = leaders
         self._reconciler = reconciler
+        self._transfers = transfers
         self._rpc = rpc
 
     async def run(self, request: MaintenanceRequest) -> str:
@@ -77,7 +85,7 @@ class Maintenance:
             for start in range(0, len(groups), TRANSFERS_AT_ONCE):
                 batch = groups[start : start + TRANSFERS_AT_ONCE]
                 for group in batch:
-                    self._reconciler.transfer_leadership(group, targets[group])
+                    self._transfers.start(group, targets[group])
                 await self._reconciler.wait_transferred(batch, timeout_s=TRANSFER_TIMEOUT_S)
         if failed := len(remaining()):
             raise ApiError(ErrorCode.UNAVAILABLE, f"no follower took over {failed} of {count} groups; see /why/quorum")

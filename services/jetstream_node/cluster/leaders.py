@@ -6,13 +6,11 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from msgspec import Struct
-
 from services.jetstream_node.meta.signals import GroupSignals
 from services.shared.engine.operations import META
 
-HANDOFF_WINDOW_NS: Final = 4_000_000_000
-"""How long a former leader sends handoff notices to its successor."""
+STEP_DOWN_MEMORY_NS: Final = 4_000_000_000
+"""How long a former leader remembers its step-down. No request waits longer."""
 TRANSFER_TIMEOUT_S: Final = 0.5
 """Maximum time for which a leader holds back new requests during a leadership transfer."""
 
@@ -20,18 +18,6 @@ TRANSFER_TIMEOUT_S: Final = 0.5
 def epoch(term: int) -> int:
     """Return the number of recoveries from a lost quorum that started before a Raft term."""
     return term >> 32
-
-
-class Transferee(Struct, frozen=True):
-    """The node that took over leadership, and its term."""
-
-    node_id: int
-    term: int
-
-
-class _StepDown(Struct, frozen=True):
-    at_ns: int
-    led_term: int
 
 
 class LeaderTracker:
@@ -44,35 +30,32 @@ class LeaderTracker:
         self._on_change = on_change
         self.local_id = local_id
         self.elections_won = 0
-        self._leader_lost_ns: int | None = None
         self._leaders: dict[int, tuple[int, int]] = {}
         self._offline_since: dict[int, int] = {}
-        self._step_downs: dict[int, _StepDown] = {}
-        """Oldest first. An entry outlives the replica, because requests from before the step-down may still be queued."""
+        self._step_downs: dict[int, int] = {}
+        """Their times, oldest first. An entry outlives the replica, because earlier requests may still be queued."""
         self._terms: dict[int, int] = {}
         self._transferring: set[int] = set()
         self._signals = GroupSignals()
 
     def update(self, group: int, leader: int, *, term: int) -> None:
         """Record a group's leader, or 0 if it has none."""
-        previous_term, self._terms[group] = self.term(group), term
+        self._terms[group] = term
         previous = self._leaders.get(group, (0, 0))[0]
         if previous != leader:
             self._leaders[group] = leader, time.time_ns()
             self.elections_won += leader == self.local_id and term > 1
             if previous == self.local_id:
-                self._record_step_down(group, previous_term)
+                self._record_step_down(group)
                 self._transferring.discard(group)
-            elif previous:
-                self._leader_lost_ns = time.monotonic_ns()
         self._signals.notify(group)
         self._on_change(group)
 
-    def _record_step_down(self, group: int, led_term: int) -> None:
+    def _record_step_down(self, group: int) -> None:
         now_ns, step_downs = time.time_ns(), self._step_downs
         step_downs.pop(group, None)
-        step_downs[group] = _StepDown(now_ns, led_term)
-        while step_downs[oldest := next(iter(step_downs))].at_ns + HANDOFF_WINDOW_NS < now_ns:
+        step_downs[group] = now_ns
+        while step_downs[oldest := next(iter(step_downs))] + STEP_DOWN_MEMORY_NS < now_ns:
             del step_downs[oldest]
 
     def forget(self, group: int) -> None:
@@ -100,10 +83,6 @@ class LeaderTracker:
         leader = self._leaders.get(group, (0, 0))[0]
         return 0 if leader in self._offline_since else leader
 
-    def has_lost_leader(self, *, within_ns: int) -> bool:
-        """Return whether another node has recently ceased to lead one of this node's groups."""
-        return self._leader_lost_ns is not None and time.monotonic_ns() < self._leader_lost_ns + within_ns
-
     def term(self, group: int) -> int:
         """Return the Raft term as of the last role change."""
         return self._terms.get(group, 0)
@@ -116,16 +95,20 @@ class LeaderTracker:
         """Return whether this node leads the group."""
         return self.leader_of(group) == self.local_id
 
-    def transferee(self, group: int) -> Transferee | None:
-        """Return the new leader if this node recently stepped down, otherwise None."""
-        leader = self.leader_of(group)
-        return Transferee(leader, self._terms[group]) if leader and self._recently_stepped_down(group) else None
-
     def begin_transfer(self, group: int) -> None:
         """Record the start of a leadership transfer, during which new requests wait."""
         if self.is_leader(group):
             self._transferring.add(group)
             self._on_change(group)
+
+    def end_transfer(self, group: int) -> None:
+        """Record that a transfer has failed."""
+        self._transferring.discard(group)
+        self._signals.notify(group)
+
+    def is_serving_leader(self, group: int) -> bool:
+        """Return whether this node leads the group and is not giving it up."""
+        return self.is_leader(group) and group not in self._transferring
 
     def is_transferring(self, group: int) -> bool:
         """Return whether this node is transferring leadership or recently stepped down."""
@@ -135,33 +118,17 @@ class LeaderTracker:
         """Return whether this node has just stepped down to leave the group to `peers`. Their leader will not contact it."""
         return self.local_id not in peers and not self.leader_of(group) and self._recently_stepped_down(group)
 
-    def successor_term(self, group: int) -> int:
-        """Return the term that follows this node's leadership of a group that it `has_left`."""
-        return self._step_downs[group].led_term + 1
-
     def _recently_stepped_down(self, group: int) -> bool:
-        step_down = self._step_downs.get(group)
-        is_recent = step_down is not None and time.time_ns() < step_down.at_ns + HANDOFF_WINDOW_NS
+        is_recent = time.time_ns() < self._step_downs.get(group, 0) + STEP_DOWN_MEMORY_NS
         return is_recent and not self.is_leader(group)
 
     async def wait_for_leader(self, group: int, *, timeout_s: float) -> int:
         """Wait until the group has a leader and return its ID, or 0 on timeout."""
         if group in self._transferring:
-            await self.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
-            self._transferring.discard(group)
+            await self._signals.wait_for(group, lambda: group not in self._transferring, timeout_s=TRANSFER_TIMEOUT_S)
         if leader := self.leader_of(group):
             return leader
         return await self._signals.wait_for(group, lambda: self.leader_of(group), timeout_s=timeout_s)
-
-    async def wait_elected(self, group: int, term: int, *, timeout_s: float) -> bool:
-        """Wait for the outcome of the election for `term` and return whether this node leads in that term."""
-
-        def is_decided() -> bool:
-            current_term = self._terms.get(group, 0)
-            return current_term > term or (current_term == term and self.leader_of(group) > 0)
-
-        await self._signals.wait_for(group, is_decided, timeout_s=timeout_s)
-        return self.is_leader(group) and self._terms[group] == term
 
     async def wait_stepped_down(self, group: int, *, timeout_s: float) -> None:
         """Wait until this node no longer leads the group."""

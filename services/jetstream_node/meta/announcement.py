@@ -62,8 +62,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """Accounts whose stream leaders should be elsewhere (`jetstream_cluster_migrate`)."""
     is_stalled: bool = False
     """The node's disk is slow or hung, so leaders and readers should be elsewhere."""
-    trusts_claims: bool = False
-    """The node sees no reason to send a claimed API request to other nodes than the claimant."""
+    follows_claims: bool = False
+    """Both the node and its router use the claims of ADR-0059."""
 
     @property
     def home(self) -> str:

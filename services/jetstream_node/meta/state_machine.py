@@ -21,7 +21,7 @@ from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
 
 FIRST_GROUP: Final = 1
-VERSIONS: Final = (1, 2, 3, 4, 5, 6)
+VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 

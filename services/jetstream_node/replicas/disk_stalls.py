@@ -13,6 +13,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.shared.engine.operations import META
 from services.shared.telemetry.log import Logger
 
@@ -51,6 +52,7 @@ class DiskStallWatch:
         nodes: Membership,
         leaders: LeaderTracker,
         reconciler: Reconciler,
+        transfers: LeaderTransfers,
         log: Logger,
     ) -> None:
         self._stalled_s = stalled_s
@@ -58,6 +60,7 @@ class DiskStallWatch:
         self._nodes = nodes
         self._leaders = leaders
         self._reconciler = reconciler
+        self._transfers = transfers
         self._log = log
         self._retry_at: dict[int, float] = {}
 
@@ -74,12 +77,16 @@ class DiskStallWatch:
                 await trio.sleep(CHECK_INTERVAL_S)
             self._log.info("JetStream: streams are no longer stalled")
             self._announce(is_stalled=False)
-            self._reconciler.yield_groups(frozenset())
+            self._yield_groups(frozenset())
             self._retry_at.clear()
 
     def _announce(self, *, is_stalled: bool) -> None:
         self._nodes.update_local(replace(self._nodes.local, is_stalled=is_stalled))
         self._nodes.announce()
+
+    def _yield_groups(self, groups: frozenset[int]) -> None:
+        self._reconciler.yield_groups(groups)
+        self._transfers.yield_groups(groups)
 
     def _hand_over(self) -> None:
         """Give up the groups that work without this node. The others are better served late than not at all."""
@@ -91,10 +98,10 @@ class DiskStallWatch:
         }
         members[META] = self._machine.nodes
         successors = {group: found for group, each in members.items() if (found := find_successors(each, responsive))}
-        self._reconciler.yield_groups(frozenset(successors))
+        self._yield_groups(frozenset(successors))
         now = trio.current_time()
         for group, candidates in successors.items():
             if self._leaders.is_leader(group) and now >= self._retry_at.get(group, now):
                 self._retry_at[group] = now + TRANSFER_INTERVAL_S
                 # A random choice spreads the leaders, and gets past a peer that cannot catch up.
-                self._reconciler.transfer_leadership(group, random.choice(candidates))
+                self._transfers.start(group, random.choice(candidates))

@@ -10,13 +10,13 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 
 INTERVAL_S: Final = 1.0
 
 
 async def migrate_leaders(
-    machine: MetaStateMachine, nodes: Membership, leaders: LeaderTracker, reconciler: Reconciler
+    machine: MetaStateMachine, nodes: Membership, leaders: LeaderTracker, transfers: LeaderTransfers
 ) -> None:
     """Transfer leadership to connected peers until cancelled. A stream without such a peer keeps its leader."""
     while True:
@@ -27,4 +27,4 @@ async def migrate_leaders(
                 is_affected = assignment.account == account and leaders.is_leader(group)
                 if is_affected and (peers := sorted(connected.intersection(assignment.peers))):
                     # A random choice spreads the leaders, and gets past a peer that cannot catch up.
-                    reconciler.transfer_leadership(group, random.choice(peers))
+                    transfers.start(group, random.choice(peers))

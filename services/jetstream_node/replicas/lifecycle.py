@@ -165,7 +165,7 @@ class StreamLifecycle:
     def drain(self, group: int) -> None:
         """Withdraw interest in a stream's subjects before a leadership transfer.
 
-        In-flight messages are still accepted. Publishers get "no responders" immediately and can retry.
+        In-flight messages are still accepted.
         """
         self._store.withdraw_interest(self._publish_subscriptions(group))
 

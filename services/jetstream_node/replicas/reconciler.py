@@ -10,9 +10,10 @@ from typing import Final, Protocol, assert_never
 
 import trio
 
-from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker, epoch
+from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
@@ -28,7 +29,6 @@ from services.shared.engine.operations import (
     GroupStatus,
     Quarantine,
     RemoveStream,
-    TransferLeadership,
 )
 from services.shared.engine.stream_events import RoleName
 from services.shared.telemetry.boundary import report_internal_error
@@ -39,8 +39,6 @@ RETRY_S: Final = 0.25
 """Delay before retrying a step that failed because of a leader change."""
 REOPEN_S: Final = 5.0
 """Delay before reopening a stream that failed for lack of disk space or file descriptors."""
-ACK_GRACE_S: Final = 0.05
-"""Time that clients get to ack delivered messages before leadership is transferred."""
 
 
 class Coordinator(Protocol):
@@ -72,6 +70,7 @@ class Reconciler:
         *,
         lifecycle: StreamLifecycle,
         leaders: LeaderTracker,
+        claims: Claims,
         log: Logger,
         domain: str = "",
     ) -> None:
@@ -80,6 +79,7 @@ class Reconciler:
         self._store = store
         self._lifecycle = lifecycle
         self._leaders = leaders
+        self._claims = claims
         self._log = log
         self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain, log=log)
         self._is_stopping = False
@@ -131,6 +131,9 @@ class Reconciler:
                 self._store.operate_nowait(Assign(assignment.group, assignment.hosts))
         if len({side is None or allows_stale_reads(side.config) for side in (change.before, change.after)}) > 1:
             self._direct_gets.recheck_mirrors()
+        self._claims.update(assignment.group)
+        if change.after is None and len(assignment.hosts) > 1:
+            self._claims.on_deleted(assignment.group)
         self._schedule(assignment.group)
         self._signals.notify(assignment.group)
 
@@ -156,14 +159,10 @@ class Reconciler:
             self._update_direct_gets(group, replica)
 
     def yield_groups(self, groups: frozenset[int]) -> None:
-        """Leave the publishes and direct gets of exactly these groups to other nodes, without the worker's help.
-
-        A blocked worker cannot report that it has lost its leaderships, and the messages for it would pile up.
-        """
+        """Leave the direct gets of exactly these groups to other nodes, without the worker's help."""
         changed, self._yielded = groups ^ self._yielded, groups
         for group in changed & self._replicas.keys():
             self._update_direct_gets(group, self._replicas[group])
-            (self._lifecycle.drain if group in groups else self._lifecycle.resume)(group)
 
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Record that a group led by this node has completed a membership change."""
@@ -181,26 +180,6 @@ class Reconciler:
         self._is_suspended = is_suspended
         for group in list(self._replicas):
             self._schedule(group)
-
-    def transfer_leadership(self, group: int, transferee: int) -> None:
-        """Start transferring leadership of a group. A `transferee` of 0 selects the most up-to-date follower."""
-        self._store.operate_nowait(TransferLeadership(group, transferee))
-        self._leaders.begin_transfer(group)
-        if self._nursery is not None:
-            self._nursery.start_soon(self._finish_transfer, group, transferee)
-
-    async def _finish_transfer(self, group: int, transferee: int) -> None:
-        """Wait for acks with delivery stopped, then drain publishes and transfer.
-
-        Resume if no other node takes over.
-        """
-        await self._leaders.wait_stepped_down(group, timeout_s=ACK_GRACE_S)
-        if self._leaders.is_leader(group):
-            self._lifecycle.drain(group)
-            self._store.operate_nowait(TransferLeadership(group, transferee))
-            await self._leaders.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
-        if self._leaders.is_leader(group) and group not in self._yielded:
-            self._lifecycle.resume(group)
 
     async def wait_transferred(self, groups: Collection[int], *, timeout_s: float) -> None:
         """Wait until this node no longer leads these groups and has reconciled them."""
@@ -348,6 +327,7 @@ class Reconciler:
     ) -> None:
         if step is Step.LEAVE:
             replica.is_serving = False
+            self._claims.withdraw(group)
             self._update_direct_gets(group, replica)
             account, stream = self._registry.by_group.get(group, (None, None))
             consumers = list(stream.consumers.values()) if stream else []
@@ -382,6 +362,8 @@ class Reconciler:
                 replica.lost_leadership = False
                 await self._lifecycle.serve(account, stream)
                 replica.is_serving = True
+                if not replica.lost_leadership:
+                    self._claims.offer(group)
                 self._update_direct_gets(group, replica)
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)

@@ -43,6 +43,7 @@ from services.shared.engine.stream_events import (
     StorageWarning,
     StreamEvent,
     StreamNotified,
+    TransferChanged,
     WalStatusChanged,
 )
 from services.shared.net.replies import PendingRequests
@@ -66,6 +67,9 @@ class WorkerListener(Protocol):
 
     def on_role_change(self, group: int, role: RoleName, leader: int, term: int) -> None:
         """Handle a change of a group's leader or of this node's Raft role."""
+
+    def on_transfer_change(self, group: int, *, is_active: bool) -> None:
+        """Handle the beginning or the failure of a leadership transfer."""
 
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Handle a completed membership change in a group that this node leads."""
@@ -132,6 +136,8 @@ class WorkerClient:
                 listener.on_meta_snapshot(index, state.decode())
             case RoleChanged(group, role, leader, term):
                 listener.on_role_change(group, role, leader, term)
+            case TransferChanged(group, is_active):
+                listener.on_transfer_change(group, is_active=is_active)
             case MembershipChanged(group, change_index, _):
                 listener.on_membership_change(group, change_index)
             case IncidentReported(group, incident):

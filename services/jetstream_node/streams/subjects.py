@@ -46,6 +46,14 @@ def iter_stream_subscriptions(account: Account, stream: Stream) -> Iterator[Subs
         yield Subscription(account.number, subject, tag | PUBLISH)
 
 
+def iter_claimed_subjects(account: Account, stream: Stream, *, domain: str) -> Iterator[str]:
+    """Yield the filters of the publishes, pulls and acks that must wait while a stream changes its leader."""
+    yield from (subscription.subject for subscription in iter_stream_subscriptions(account, stream))
+    yield from (f"{prefix}CONSUMER.MSG.NEXT.{stream.name}.*" for prefix in api_prefixes(domain))
+    yield f"$JS.ACK.{stream.name}.>"
+    yield f"$JS.ACK.{domain or '_'}.{_hash_account(account.name)}.{stream.name}.>"
+
+
 def iter_consumer_subscriptions(
     account: Account, stream: Stream, consumer: Consumer, *, domain: str, restricts_reads: bool = False
 ) -> Iterator[Subscription]:

@@ -37,6 +37,16 @@ class InterestWatches:
         """Wait until the router has processed everything sent to it so far."""
         await self._wait(account, "_", lambda interested: True)
 
+    async def wait_confirmed(self, request: Callable[[int], None]) -> None:
+        """Call `request` with a new watch ID, and wait until the router confirms under that ID."""
+        done, watch = trio.Event(), next(self._ids)
+        self._callbacks[watch] = lambda _: done.set()
+        try:
+            request(watch)
+            await done.wait()
+        finally:
+            del self._callbacks[watch]
+
     async def _wait(self, account: int, subject: str, predicate: Callable[[bool], bool]) -> None:
         done = trio.Event()
         watch = self.watch(account, subject, lambda interested: done.set() if predicate(interested) else None)

@@ -19,5 +19,5 @@ USAGE_TAG: Final = 6 << 32
 """Stream sizes from peers."""
 LOAD_ACCOUNT_TAG: Final = 7 << 32
 """Requests to load an account."""
-RELAY_TAG: Final = 8 << 32
-"""API requests that their sole recipient has passed on."""
+CLAIM_TAG: Final = 8 << 32
+"""Interest that only informs routers. A claim adds its group."""

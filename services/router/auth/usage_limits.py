@@ -24,6 +24,7 @@ def user_usage(authorized: Authorized) -> UserUsage:
         rates=Rates(
             msgs_per_s=min_limit(own.rates.msgs_per_s, per_user.rates.msgs_per_s),
             bytes_per_s=min_limit(own.rates.bytes_per_s, per_user.rates.bytes_per_s),
+            refuses=own.rates.refuses or per_user.rates.refuses,
         ),
         max_connections=min_limit(own.max_connections, per_user.max_connections),
     )
@@ -55,7 +56,9 @@ def rate_limits(authorized: Authorized) -> list[RateLimit]:
 
 
 def _rate_limit(key: bytes, rates: Rates) -> RateLimit:
-    return RateLimit(key=key, messages_per_s=max(rates.msgs_per_s, 0), bytes_per_s=max(rates.bytes_per_s, 0))
+    return RateLimit(
+        key=key, messages_per_s=max(rates.msgs_per_s, 0), bytes_per_s=max(rates.bytes_per_s, 0), refuses=rates.refuses
+    )
 
 
 def _key(*names: str) -> bytes:

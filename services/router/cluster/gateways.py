@@ -136,6 +136,7 @@ class EngineGatewayTransport:
             peer_hash=reply_hash(connection.name),
             interest_only=info.interest_only,
             natsfleet=info.throttles,
+            claims=info.follows_claims,
         )
         self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls)
 

@@ -12,10 +12,11 @@ from services.router.connections.info_updates import broadcast_info
 from services.router.lifecycle.shutdown import POLL_S
 from services.shared.engine.native import ForwardingEngine
 from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
 
 PAUSE_MAX_NS: Final = 1_000_000_000
 WINDOW_MIN_NS: Final = 1_000_000_000
+LAST_ANSWERS_S: Final = 2.5
+"""The engine closes a client within this time, even if its requests stay unanswered."""
 
 
 def eviction_pause_ns(*, clients: int, window_ns: int) -> int:
@@ -28,10 +29,9 @@ async def evict_clients(
     engine: ForwardingEngine, config: RouterConfig, log: Logger, *, grace_ns: int, duration_ns: int
 ) -> None:
     """Notify clients, wait for the grace period, then spread the remaining closes over the rest of the duration."""
+    engine.track_requests()
     broadcast_info(engine, config, lame_duck=True)
-    with trio.move_on_after(grace_ns / 1e9):
-        while engine.totals().conns:
-            await trio.sleep(POLL_S)
+    await _wait_for_no_clients(engine, timeout_s=grace_ns / 1e9)
     views = engine.connections()
     if not views:
         return
@@ -39,5 +39,12 @@ async def evict_clients(
     random.shuffle(views)
     pause_ns = eviction_pause_ns(clients=len(views), window_ns=duration_ns - grace_ns)
     for view in views:
-        engine.close(view.cid, CloseReason.SERVER_SHUTDOWN)
+        engine.close_when_answered(view.cid)
         await trio.sleep(random.uniform(pause_ns / 2, pause_ns) / 1e9)
+    await _wait_for_no_clients(engine, timeout_s=LAST_ANSWERS_S)
+
+
+async def _wait_for_no_clients(engine: ForwardingEngine, *, timeout_s: float) -> None:
+    with trio.move_on_after(timeout_s):
+        while engine.totals().conns:
+            await trio.sleep(POLL_S)

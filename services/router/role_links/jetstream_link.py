@@ -44,7 +44,9 @@ class JetStreamLink:
         self._on_deferral = on_deferral
         self._cid: int | None = None
         self._info = RouterInfo(
-            expected_nodes=expected_nodes(routes, {}, jetstream={}), routed_nodes=_count_nodes(routes, {}, {})
+            expected_nodes=expected_nodes(routes, {}, jetstream={}),
+            routed_nodes=_count_nodes(routes, {}, {}),
+            follows_claims=True,
         )
 
     def update_routes(self, mesh: Mesh, *, configured: Collection[str], reached: Mapping[str, str]) -> None:

@@ -129,6 +129,8 @@ class RateLimit(Struct, frozen=True):
     """Messages per second; 0 means unlimited."""
     bytes_per_s: int
     """Bytes of headers and payloads per second; 0 means unlimited."""
+    refuses: bool = False
+    """A NATS client's messages above any of its limits are refused instead of delayed."""
 
 
 class Admission(Struct, frozen=True):
@@ -184,6 +186,8 @@ class Admission(Struct, frozen=True):
     """The server at the other end of a route has JetStream enabled."""
     natsfleet: bool = False
     """The peer runs natsfleet and can throttle its publishers on request."""
+    claims: bool = False
+    """The peer is a router that follows claims (ADR-0059)."""
     mqtt: bool = False
     """The client speaks MQTT."""
     rate_limits: Sequence[RateLimit] = ()

@@ -29,8 +29,6 @@ SOURCED: Final = 8
 """A message from the hidden consumer of a mirror or source."""
 CONTROL_PLANE_WATCH: Final = 1 << 63
 """Set in the id of a watch whose reports go to the control plane instead of a stream."""
-PARKED_TAG: Final = REQUEST_TAG + 1
-"""The tag of API requests that the engine kept while another node was responsible."""
 REJECTED_TAG: Final = REQUEST_TAG + 2
 """The tag of the number of an account's API requests that the engine has rejected, in decimal."""
 SOLE_REQUEST_TAG: Final = REQUEST_TAG + 3

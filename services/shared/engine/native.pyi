@@ -210,6 +210,10 @@ class ForwardingEngine:
         """Accepts a CONNECT: applies the admission, drops the connection's old subscriptions and resumes it."""
     def close(self, cid: int, reason: CloseReason, text: str | None = ...) -> None:
         """Closes a connection, with an `-ERR` first if `text` is given."""
+    def track_requests(self) -> None:
+        """Starts to note the requests of the present clients, for `close_when_answered`."""
+    def close_when_answered(self, cid: int) -> None:
+        """Closes a client for the server's shutdown once its requests have been answered, or after about 2 s."""
     def send_info(self, cids: Sequence[int], info: bytes) -> None:
         """Sends an INFO line to the connections that accept asynchronous INFO."""
     def set_permissions(self, cid: int, permissions: CompiledPermissions | None) -> list[str]:
@@ -454,10 +458,16 @@ class StreamWorker:
         """Reports the current interest in a subject, and later changes, to the stream that `watch` identifies."""
     def unwatch_interest(self, watch: int) -> None:
         """Cancels an interest watch."""
-    def park_api_requests(self, account: int, stream: str, for_ns: int) -> None:
-        """Keeps the API requests for a stream, or the meta leader's reads if its name is empty, from the control plane."""
-    def release_api_requests(self) -> None:
-        """Stops parking API requests, and delivers the recent ones."""
+    def suspend_claims(self, group_key: int, watch: int) -> None:
+        """Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports
+        interest once the messages that they have already sent have arrived.
+        """
+    def end_claims(self, group_key: int) -> None:
+        """Tells this node's router that a group will not be claimed again."""
+    def await_forwarding(self, watch: int) -> None:
+        """Has `watch` report interest once no message waits in this node's router."""
+    def forward_request(self, group_key: int, request: Message) -> None:
+        """Sends an API request on to the leader of a group."""
     def stop(self) -> None:
         """Checkpoints the largest changed streams (ADR-0042) and stops the thread."""
 

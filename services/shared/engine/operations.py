@@ -203,10 +203,21 @@ class ChangeMembers(Operation[None], frozen=True):
 
 
 class TransferLeadership(Operation[None], frozen=True):
-    """Transfers leadership to `node`, or to the most up-to-date follower if it is 0."""
+    """Starts to transfer leadership to `node`, or to the most up-to-date follower if it is 0. `TransferChanged` follows if
+    there is such a follower.
+    """
 
     group: int
     node: int
+
+
+class CompleteTransfer(Operation[None], frozen=True):
+    """Continues a transfer after the group's input has stopped. With `forwards_pulls`, the group's claims are suspended,
+    and its open pull requests go to the next leader.
+    """
+
+    group: int
+    forwards_pulls: bool
 
 
 class ConfirmLeadership(Operation[None], frozen=True):

@@ -101,6 +101,13 @@ class RoleChanged(Struct, frozen=True):
     term: int
 
 
+class TransferChanged(Struct, frozen=True):
+    """This node has begun to transfer its leadership, and awaits `CompleteTransfer`; or it has given up and leads on."""
+
+    group: int
+    is_active: bool
+
+
 class MembershipChanged(Struct, frozen=True):
     """A membership change has completed. Only the leader reports it."""
 
@@ -202,6 +209,7 @@ StreamEvent: TypeAlias = (
     | MetaEntryCommitted
     | MetaSnapshotReceived
     | RoleChanged
+    | TransferChanged
     | MembershipChanged
     | StreamNotified
     | IncidentReported

@@ -85,6 +85,8 @@ class RateView(Struct, frozen=True):
     """Bytes per second; 0 means unlimited."""
     waited_ns: int
     """The total length of the waits that have ended."""
+    refused: int
+    """The number of messages that were refused instead of delayed."""
     waiting_since_ns: int | None
     """When the current wait began."""
 

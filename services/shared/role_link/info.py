@@ -34,6 +34,8 @@ class RouterInfo(msgspec.Struct, frozen=True):
     gateways: tuple[RemoteCluster, ...] = ()
     disconnected_accounts: frozenset[str] = frozenset()
     """Accounts whose leafnode remote has `jetstream_cluster_migrate` and is disconnected."""
+    follows_claims: bool = False
+    """The router is of a release that knows claims (ADR-0059)."""
 
     def reaches(self, server_id: str, cluster: str) -> bool:
         """Return whether all accounts have a route or gateway to a server."""

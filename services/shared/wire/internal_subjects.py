@@ -34,14 +34,8 @@ USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
 LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 """Asks routers to send all of those connections again."""
 
-FOLLOW_CLAIMS: Final = f"{NODE_PREFIX}API.CLAIMS"
-"""While its jetstream_node subscribes to this subject, a router sends API requests only to their claimant."""
-
-CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
-"""Interest in this subject, in any account, claims the meta leader's API requests. A stream's name may follow."""
-
-CLAIM_QUEUE: Final = f"{CLUSTER_PREFIX}THROTTLE"
-"""Interest with this queue name receives nothing, and only natsfleet routers learn of it."""
+API_CLAIM: Final = f"{CLUSTER_PREFIX}LEADS"
+"""The subject of the meta leader's claim. A stream's leader adds the stream's name, and claims in its account."""
 
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
@@ -58,6 +52,16 @@ ACCOUNTS_SYNC: Final = f"{NODE_PREFIX}RESOLVER.SYNC"
 ACCOUNT_LOOKUP: Final = f"{NODE_PREFIX}RESOLVER.LOOKUP"
 ACCOUNT_LOOKUP_DONE: Final = f"{NODE_PREFIX}RESOLVER.DONE"
 ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
+
+
+def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) -> str:
+    """Return the queue name of a leader's claims. Such interest receives nothing, and only routers learn of it."""
+    return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}"
+
+
+def silent_node(node: int) -> str:
+    """Return the subject to which a jetstream_node subscribes to have its router ignore the claims of a silent node."""
+    return f"{CLUSTER_PREFIX}SILENT.{node}"
 
 
 def loaded_response(domain: str) -> bytes:
@@ -92,10 +96,6 @@ class ClusterSubjects:
         """Raft packets; the receiver's node number follows."""
         self.rpc = f"{prefix}.RPC"
         """Requests to the leader of a Raft group."""
-        self.handoff = f"{prefix}.HANDOFF"
-        """API requests that a former leader passes to its successor."""
-        self.relay = f"{prefix}.RELAY"
-        """API requests that their sole recipient cannot answer."""
         self.usage = f"{prefix}.USAGE"
         """The sizes of streams in accounts with storage limits."""
         self.dead_letter_prefix = f"{prefix}.DEAD."

@@ -138,7 +138,7 @@ async def test_deleted_stream_is_reported_missing_at_once(cluster):
         await js.send("$JS.API.STREAM.DELETE.S")
         config = json.dumps({"subjects_filter": ">"})
         while True:
-            await client.publish("$JS.API.STREAM.INFO.S", config.encode(), reply="done.1")
+            await client.send(f"PUB $JS.API.STREAM.INFO.S done.1 {len(config)}\r\n{config}\r\n".encode())
             if (await client.expect_message()).json().get("error", {}).get("err_code") == 10059:
                 return
 

@@ -79,8 +79,12 @@ async def test_leader_elected_advisories(server_kind: ServerKind, tmp_path: Path
 
         await eventually(is_waiting, within_s=CONVERGE_TIMEOUT_S, what="a pending pull request")
         await js.send("$JS.API.CONSUMER.LEADER.STEPDOWN.S.C")
-        while b"409 Leadership Change" not in (await js.client.expect_message()).header:
-            pass
+        if server_kind is ServerKind.NATSFLEET:
+            assert "success" in (await js.client.expect_message()).json()
+            await eventually(is_waiting, within_s=CONVERGE_TIMEOUT_S, what="the pull request on the next leader")
+        else:
+            while b"409 Leadership Change" not in (await js.client.expect_message()).header:
+                pass
         await eventually(
             lambda: js.try_api("STREAM.LEADER.STEPDOWN.S"), within_s=CONVERGE_TIMEOUT_S, what="a leader that steps down"
         )

@@ -1,4 +1,4 @@
-"""In a cluster, the leader's engine answers repeated API reads and the other engines park them."""
+"""In a cluster, the leader's engine answers repeated API reads."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_answers_follow_the_cluster(tmp_path: Path) -> None:
         await eventually(reports_lag, within_s=CONVERGE_TIMEOUT_S, what="the stopped replica to be reported")
 
 
-async def test_parking_ends_when_the_responder_changes(tmp_path: Path) -> None:
+async def test_answers_follow_a_change_of_the_responder(tmp_path: Path) -> None:
     async with jetstream_cluster(tmp_path, tags={"n2": "two", "n3": "three"}) as cluster, cluster.client("n1") as js:
         for tag, leader in (("two", "n2"), ("three", "n3")):
             await js.create_stream("ONE", placement={"tags": [tag]})

@@ -154,3 +154,17 @@ async def test_incremental_backup_keeps_the_position(server, tmp_path):
         await trio.run_process([find_natsfleet(), "backup", *place])
         await trio.run_process([find_natsfleet(), "restore", *place, "--replace"])
         await check_passed_over(js)
+
+
+async def test_key_stays_busy_until_a_slow_worker_has_answered(server):
+    async with jetstream_client(server) as js:
+        await js.create_stream("S")
+        await js.create_consumer("S", "C", metadata={ORDER_KEY: "subject"}, ack_wait=2 * 10**9)
+        for _ in range(2):
+            await js.publish("S.a")
+        slow = (await take_available(js))[1]
+        await js.pull("S", "C")
+        await js.ack(await js.next_delivery())
+        assert await take_available(js) == {}
+        await js.ack(slow)
+        assert list(await take_available(js)) == [2]

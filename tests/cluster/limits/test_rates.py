@@ -89,6 +89,41 @@ async def test_waiting_publisher_is_not_stale(login):
         await publisher.ping_pong()
 
 
+async def test_pings_behind_waiting_messages_are_answered_except_for_the_last(login):
+    async with running_server(OURS, config=accounts("max_msgs_per_sec: 1")) as server:
+        publisher = await login(server, **APP)
+        await publisher.send(b"SUB last 1\r\n" + numbered("data", 3) + numbered("last", 1) + b"PING\r\n" * 3)
+        await publisher.expect(b"PONG\r\nPONG\r\n")
+        assert (await publisher.expect_message(WAIT_S)).subject == "last"
+        await publisher.expect(b"PONG\r\n")
+        await publisher.send(b"SUB again 2\r\n" + numbered("again", 1))
+        assert (await publisher.expect_message(WAIT_S)).subject == "again"
+
+
+async def test_excess_is_refused_and_acks_are_free(login):
+    config = accounts("max_bytes_per_sec: 1", "over_rate: refuse")
+    async with running_server(OURS, config=config, monitoring=True) as server:
+        publisher, subscriber = await login(server, headers=True, **APP), await subscribed(await login(server, **OTHER))
+        await subscriber.subscribe("$JS.ACK.>", sid="2")
+        await publisher.send(b"SUB reply 1\r\n" + numbered("data", 3, size=1000) + b"PUB data reply 1\r\nx\r\n")
+        await publisher.expect_err('Permissions Violation for Publish to "data" (rate limit exceeded)')
+        assert (await publisher.expect_message()).json()["error"]["code"] == 429
+        await publisher.publish("$JS.ACK.S.C.1.1.1.1.0", b"+ACK")
+        assert [(await subscriber.expect_message()).subject for _ in range(2)] == ["data", "$JS.ACK.S.C.1.1.1.1.0"]
+        assert (await get(server, "/connz")).json()["connections"][0]["rate_limit"]["refused"] == 3
+
+
+async def test_ping_of_a_waiting_mqtt_publisher_is_answered():
+    config = accounts("max_bytes_per_sec: 1") + 'no_auth_user: a\nserver_name: n\njetstream { store_dir: "$FOLDER" }\n'
+    async with (
+        running_server(OURS, config=config + mqtt_block("js_api_timeout: 30s")) as server,
+        raw_mqtt(server) as device,
+    ):
+        await device.connect("device")
+        await device.send(*[device.publish_packet("data", b"x" * 1000)] * 3)
+        await device.ping()
+
+
 @pytest.mark.parametrize("is_answered", [False, True], ids=["quiet", "answered"])
 @pytest.mark.parametrize("transport", ["tcp", "tls", "websocket", "compressed"])
 async def test_messages_sent_before_a_close_are_delivered(transport, is_answered, dial, authority):

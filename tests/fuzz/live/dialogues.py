@@ -178,6 +178,7 @@ def _server_info(random: Random) -> Json:
         "auth_required": False,
         "domain": "",
         "throttles": True,
+        "claims": True,
         "connect_urls": [_UNUSED_ADDRESS],
         "ws_connect_urls": [_UNUSED_ADDRESS],
         "leafnode_urls": [_UNUSED_ADDRESS],

@@ -206,13 +206,10 @@ def rpc_responses() -> Iterator[Message]:
 def cluster_messages(setup: Setup, announcement: Json, group: int) -> Iterator[Sample]:
     """Yield the messages of a third node, given a real one's `announcement` and a Raft group of the fuzzed account."""
     subjects, app = internal_subjects.ClusterSubjects(cluster=CLUSTER, domain=""), setup.account("APP")
-    node = announcement["number"]
     stranger = announcement | {"number": 77, "name": "stranger", "server_id": "FAKE", "leaves": True}
     yield sample(internal_subjects.HELLO, stranger, Announcement)
     yield sample(internal_subjects.HELLO, stranger | {"leaves": False}, Announcement)
     yield sample(subjects.domain_hello, stranger | {"cluster": "other"}, Announcement)
-    yield sample(subjects.handoff, [node, 1, app, "$JS.API.INFO", "reply"])
-    yield sample(subjects.handoff, ["executed", 77, app, "$JS.API.STREAM.LEADER.STEPDOWN.S", "reply"])
     report = {"type": "report", "node": 77, "incarnation": 1, "seq": 1, "meta_index": 1, "sizes": {str(group): 10}}
     yield sample(subjects.usage, report)
     envelope = {"at": 1, "from": 77, "meta_id": announcement["meta_id"]}

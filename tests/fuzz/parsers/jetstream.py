@@ -15,7 +15,6 @@ import msgspec
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request_info import parse_client, parse_requester_account
-from services.jetstream_node.api.serving import request_handoff
 from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.consumers import validation as consumers
 from services.jetstream_node.consumers.dead_letters import parse_target
@@ -354,11 +353,6 @@ def _node_parsers() -> Iterator[Parser[Any]]:
         members={1: "C"},
     )
     yield Parser(name="announcement", seeds=[announcement.encode()], parse=decode_announcement, use=Announcement.encode)
-    yield Parser(
-        name="request_handoff",
-        seeds=[b'[1,2,"A","subject","_GR_.abcdef.ghijkl.reply"]', b'["executed",2,"A","subject","reply"]'],
-        parse=lambda data: request_handoff.decode_handoff(data) or request_handoff.decode_receipt(data, local_id=1),
-    )
     yield Parser(
         name="node_file",
         seeds=[b'{"number":1,"follows":2,"heard":true,"meta_id":3,"has_data":true,"format":1,"guest_of":"C"}'],

@@ -268,11 +268,11 @@ class SimulatedWorker:
     def unwatch_interest(self, watch: int) -> None:
         """Do nothing: consumers are not simulated."""
 
-    def park_api_requests(self, account: int, stream: str, *, for_ns: int) -> None:
-        """Do nothing: the control plane gets every request."""
+    def suspend_claims(self, group_key: int, watch: int) -> None:
+        """Do nothing: routers are not simulated, so every node gets every request."""
 
-    def release_api_requests(self) -> None:
-        """Do nothing: no request is parked."""
+    def end_claims(self, group_key: int) -> None:
+        """Do nothing: routers are not simulated."""
 
     def take_api_counts(self) -> dict[int, int]:
         return {}

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::accounts::Accounts;
 use crate::imports::StreamImport;
+use crate::protocol::claim::API_CLAIM_SUBJECT;
 use crate::subjects::subject;
 
 impl Accounts {
@@ -46,7 +47,9 @@ impl Accounts {
     /// Maps a subscription through stream imports, returning each exporter's ID and subject.
     pub(crate) fn exporter_subjects(&self, account_id: u32, subject: &[u8]) -> Vec<(u32, Vec<u8>)> {
         let Some(account) = self.get(account_id) else { return Vec::new() };
-        let Some(imported) = &account.imported else { return Vec::new() };
+        // The exporter may have a stream of the same name.
+        let imported = account.imported.as_ref().filter(|_| !subject.starts_with(API_CLAIM_SUBJECT));
+        let Some(imported) = imported else { return Vec::new() };
         let remote = |stream: &StreamImport| {
             let interest = subject::intersection(&stream.local, subject)?;
             let mut remote = Vec::new();

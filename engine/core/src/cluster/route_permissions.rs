@@ -5,6 +5,7 @@
 //! messages are not checked, since they follow advertised interest.
 
 use crate::connections::Conn;
+use crate::protocol::claim::API_CLAIM_SUBJECT;
 use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::SubjectScope;
 
@@ -16,12 +17,19 @@ impl Conn {
 
     /// Returns true if interest in `subject` may be advertised to this peer.
     pub(crate) fn may_import(&self, scope: SubjectScope, subject: &[u8]) -> bool {
-        self.route_permissions(scope).is_none_or(|permissions| permissions.can_publish(subject))
+        self.route_permissions(scope)
+            .is_none_or(|permissions| permissions.can_publish(subject) || self.is_api_claim(subject))
     }
 
     /// Returns true if the peer's interest in `subject` is accepted.
     pub(crate) fn may_export(&self, scope: SubjectScope, subject: &[u8]) -> bool {
-        self.route_permissions(scope).is_none_or(|permissions| permissions.can_subscribe(subject, None))
+        self.route_permissions(scope)
+            .is_none_or(|permissions| permissions.can_subscribe(subject, None) || self.is_api_claim(subject))
+    }
+
+    /// Permissions apply to the requests that follow such a claim.
+    fn is_api_claim(&self, subject: &[u8]) -> bool {
+        self.follows_claims() && subject.starts_with(API_CLAIM_SUBJECT)
     }
 
     /// Returns true if a deny entry blocks `subject` even though the peer's wildcard interest matches it.

@@ -15,6 +15,7 @@ use crate::cluster::interest::{interest_key, split_interest, InterestOwner, Inte
 use crate::cluster::leafnodes::{Leafnodes, NO_CLUSTER};
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::{Conn, Connections, OriginSupport};
+use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
 
@@ -252,7 +253,8 @@ impl Routes {
             };
             let count = advertised_count(tables, conn, origin, key);
             let before = (i64::from(count) - delta).max(0);
-            if queue.is_some() || count == 0 || before == 0 {
+            // A claim has no weight. Announcing a lower one would renew a claim that has been suspended.
+            if (queue.is_some() && !is_claim(queue)) || count == 0 || before == 0 {
                 let name = Some(&*account.name).filter(|_| conn.sends_account_name());
                 let mut line = Vec::with_capacity(account.name.len() + subject.len() + 32);
                 push_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
@@ -291,10 +293,12 @@ fn relayed_interest<'a>(tables: &'a RouteInterest, conn: &Conn) -> &'a BytesMap<
     }
 }
 
-/// Node-local subjects are not advertised to routes, nor are throttles to nats-server.
+/// Node-local subjects are not advertised to routes, nor are throttles and claims to peers that do not know them.
 fn accepts_interest(conn: &Conn, scope: SubjectScope, queue: Option<&[u8]>) -> bool {
     let throttles = conn.kind.is_role_link() || conn.admission.natsfleet;
-    scope.includes(conn.kind) && (throttles || queue != Some(THROTTLE_QUEUE))
+    scope.includes(conn.kind)
+        && (throttles || queue != Some(THROTTLE_QUEUE))
+        && (conn.follows_claims() || !is_claim(queue))
 }
 
 /// Returns the total interest count that a peer sees under one origin.

@@ -105,6 +105,8 @@ pub struct Admission {
     pub jetstream: bool,
     /// The peer runs natsfleet and can throttle its publishers on request.
     pub natsfleet: bool,
+    /// The peer is a router that follows claims (ADR-0059).
+    pub claims: bool,
     /// The client speaks MQTT.
     pub mqtt: bool,
     /// The limits on what the peer publishes.
@@ -139,6 +141,7 @@ impl Default for Admission {
             interest_only: false,
             jetstream: false,
             natsfleet: false,
+            claims: false,
             mqtt: false,
             rate_limits: Vec::new(),
         }

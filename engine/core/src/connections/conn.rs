@@ -7,6 +7,7 @@ use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
 use crate::connections::link_trace::LinkTrace;
+use crate::connections::unanswered::Unanswered;
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;
@@ -85,12 +86,29 @@ pub struct Conn {
     /// The client has made a wildcard subscription that overlaps its deny list. As in nats-server, consumer deliveries
     /// are checked against that list from then on.
     pub(crate) filters_deliveries: bool,
+    /// Consumers are held for its current backlog, so it may take longer than the write deadline to read that.
+    pub(crate) is_paced: bool,
+    /// Set on a client in lame duck mode.
+    pub(crate) unanswered: Option<Box<Unanswered>>,
+    /// It has no socket, and its subscriptions stand in for leaders. Each sid starts with the group's key.
+    pub(crate) owns_placeholders: bool,
 }
 
 impl Conn {
     /// Whether this is either end of the link between a router and its jetstream_node.
     pub fn is_jetstream_link(&self) -> bool {
         matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
+    }
+
+    /// Whether the peer is a NATS or MQTT client.
+    pub fn is_client(&self) -> bool {
+        self.kind == ConnKind::Client
+    }
+
+    /// Whether the peer exchanges claims and marks.
+    #[inline]
+    pub(crate) fn follows_claims(&self) -> bool {
+        self.admission.claims || self.is_jetstream_link()
     }
 
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
@@ -132,6 +150,9 @@ impl Conn {
             batch: WriteBatch::default(),
             retry_write: false,
             filters_deliveries: false,
+            is_paced: false,
+            unanswered: None,
+            owns_placeholders: false,
         }
     }
 
@@ -206,7 +227,13 @@ impl Conn {
     /// Returns true while its next publish waits for `Engine::next_rate_turn`.
     #[inline]
     pub fn awaits_turn(&self) -> bool {
-        self.pace.as_ref().is_some_and(|pace| pace.is_waiting())
+        self.pace.as_ref().is_some_and(|pace| pace.is_waiting()) && !self.refuses_excess()
+    }
+
+    /// Whether the messages above a rate limit are refused instead of delayed.
+    pub(crate) fn refuses_excess(&self) -> bool {
+        let is_nats_client = self.kind == ConnKind::Client && self.mqtt.is_none();
+        is_nats_client && self.admission.rate_limits.iter().any(|limit| limit.refuses)
     }
 
     /// Returns the pending output, excluding any handed to a writer.
@@ -281,6 +308,7 @@ pub(crate) fn to_view(conn: &Conn) -> ConnectionView {
             messages_per_s: lowest_rate(conn, |limit| limit.messages_per_s),
             bytes_per_s: lowest_rate(conn, |limit| limit.bytes_per_s),
             waited_ns: pace.waited_ns(),
+            refused: pace.refused(),
             waiting_since_ns: pace.waiting_since_ns(),
         }),
     }

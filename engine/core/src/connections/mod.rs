@@ -17,6 +17,7 @@ mod protocol_trace;
 mod requester_cache;
 mod subscriptions;
 mod timers;
+mod unanswered;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -32,7 +33,7 @@ use crate::protocol::{ConnKind, ConnectOptions};
 use crate::settings::Settings;
 
 pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides};
-pub(crate) use blocked::{is_blocked, BlockedDelivery, BLOCKED_BYTES};
+pub(crate) use blocked::{blocked_bytes, is_blocked, BlockedDelivery, BLOCKED_BYTES};
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::GatewayState;
@@ -46,6 +47,7 @@ pub use subscriptions::Sub;
 pub(crate) use subscriptions::Subscriptions;
 pub use timers::LinkActivity;
 pub(crate) use timers::Timeout;
+pub(crate) use unanswered::ANSWER_NS;
 
 /// Maximum number of droppable events queued for the control plane.
 const DROPPABLE_EVENTS_MAX: usize = 16_384;

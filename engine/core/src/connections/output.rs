@@ -378,7 +378,7 @@ impl Connections {
                 self.totals.backlog_bytes -= conn.backlog_memory as u64;
                 conn.backlog_memory = 0;
                 conn.batch = Default::default();
-                conn.backlog_pending = 0;
+                (conn.backlog_pending, conn.is_paced) = (0, false);
             }
         }
     }

@@ -59,14 +59,14 @@ impl Subscriptions {
         self.by_id.len()
     }
 
-    /// Adds the subscription that `build` creates for its position in the sublist.
+    /// Adds the subscription that `build` creates for its position in the sublist, and returns its ID.
     pub(crate) fn insert(
         &mut self,
         conn: &mut Conn,
         account: &mut Account,
         subject: &[u8],
         build: impl FnOnce(Position) -> Sub,
-    ) {
+    ) -> u32 {
         let position = account.sublist.insert(subject, 0);
         let sub = build(position);
         let sid = sub.sid.clone();
@@ -76,6 +76,7 @@ impl Subscriptions {
         debug_assert!(conn.closing.is_none(), "a closing connection subscribes");
         let replaced = conn.subs.insert(sid, id);
         debug_assert!(replaced.is_none(), "a connection has two subscriptions with one sid");
+        id
     }
 
     /// Returns a subscription, and the list to add it to when it reaches its auto-unsubscribe limit.

@@ -37,7 +37,8 @@ impl Conn {
 
     /// Returns true if the connection may stay open after a missed write deadline.
     pub(crate) fn retries_writes(&self, settings: &Settings) -> bool {
-        self.admission.timeouts.write_retry.unwrap_or(settings.write_retry || self.kind != ConnKind::Client)
+        self.is_paced
+            || self.admission.timeouts.write_retry.unwrap_or(settings.write_retry || self.kind != ConnKind::Client)
     }
 }
 

@@ -7,9 +7,8 @@ use crate::engine::Engine;
 use crate::imports::{request_info_line, with_request_info};
 use crate::protocol::requester_header::{find_requester, without_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::with_trace_disabled;
-use crate::protocol::{lists_queue, ConnKind, Message};
-use crate::role_link::api_claims::{Claims, Recipients, LOCAL_API_PREFIX};
-use crate::subjects::reserved::SOLE_RECIPIENT;
+use crate::protocol::{ConnKind, Message};
+use crate::role_link::api_interest::LOCAL_API_PREFIX;
 
 /// These requests carry stored messages, which the system account may not read.
 const IMPORT_PREFIX: &[u8] = b"$JS.API.STREAM.IMPORT.";
@@ -55,14 +54,12 @@ impl Engine {
         }
         let system = self.system_account_to_copy_to(message, matched).filter(|_| starts_here);
         let stripped = without_requester(block);
-        self.jetstream.set_api_recipients(self.choose_recipients(message, requester == SYSTEM_COPY));
         let (receivers, has_services) = match &stripped {
             Some(headers) => local.with_headers(headers, |local| {
                 message.with_headers(headers, |message| self.dispatch(local, message, matched, Some(&requester)))
             }),
             None => self.dispatch(local, message, matched, Some(&requester)),
         };
-        self.jetstream.set_api_recipients(Recipients::All);
         if let Some(system) = system.filter(|_| receivers > 0) {
             self.copy_to_system_account(system, message, stripped.as_deref().unwrap_or(block), &requester);
         }
@@ -71,26 +68,6 @@ impl Engine {
             self.jetstream.await_responses(&mut self.conns, message.from);
         }
         (receivers, has_services)
-    }
-
-    /// Decides which jetstream_nodes receive a request. They all ignore its copy in the system account.
-    fn choose_recipients(&self, message: &Message<'_>, is_copy: bool) -> Recipients {
-        let system = self.server.system_account.and_then(|system| self.accounts.get(system));
-        let Some((link, (system, account))) = self.jetstream.slot().zip(system.zip(self.accounts.get(message.account)))
-        else {
-            return Recipients::All;
-        };
-        if message.from_kind == ConnKind::Route {
-            let is_sole = message.queue_filter.is_some_and(|queues| lists_queue(queues, SOLE_RECIPIENT));
-            return if is_sole { Recipients::Only(link) } else { Recipients::All };
-        }
-        let claims = Claims { conns: &self.conns, subs: &self.subs };
-        let recipients = match self.tracing.is_none() && claims.are_followed(system, link) {
-            true if is_copy => Some(Recipients::Nobody),
-            true => claims.claimant(account, message.subject).map(Recipients::Only),
-            false => None,
-        };
-        recipients.filter(|_| claims.is_unwatched(account, message.subject)).unwrap_or_default()
     }
 
     /// Returns the `client` object for a request that `conn` made, directly or through imports, in `account`.
@@ -125,10 +102,9 @@ impl Engine {
     fn copy_to_system_account(&mut self, system: u32, message: &Message<'_>, block: &[u8], requester: &[u8]) {
         let matched = self.match_subject(system, message.subject);
         let found = self.accounts.get(system).and_then(|account| account.match_cache.get(matched));
-        let recipients = self.choose_recipients(&Message { account: system, ..*message }, true);
+        let skips_routes = self.has_meta_claim() && self.is_unwatched(system, message.subject);
         // The local jetstream_node subscribes to the API in the system account, but gets no copy.
-        let is_receiver =
-            |kind| kind != ConnKind::JetStream && (kind != ConnKind::Route || recipients == Recipients::All);
+        let is_receiver = |kind| kind != ConnKind::JetStream && (kind != ConnKind::Route || !skips_routes);
         let has_receiver = found.is_some_and(|found| {
             !found.plain.is_empty() || !found.queues.is_empty() || found.peers.iter().any(|peer| is_receiver(peer.kind))
         });
@@ -145,10 +121,8 @@ impl Engine {
             headers = with_trace_disabled(&headers);
         }
         let tracing = self.tracing.take();
-        self.jetstream.set_api_recipients(recipients);
         Message { account: system, reply: &[], gateway_reply: &[], reply_prefix: &[], queue_filter: None, ..*message }
             .with_headers(&headers, |copy| self.dispatch(copy, copy, matched, Some(SYSTEM_COPY)));
-        self.jetstream.set_api_recipients(Recipients::All);
         self.tracing = tracing;
     }
 }

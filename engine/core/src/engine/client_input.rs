@@ -1,6 +1,6 @@
 //! Parses and dispatches client frames.
 
-use crate::connections::Conn;
+use crate::engine::rate_limits::Verdict;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed};
@@ -56,18 +56,20 @@ impl Engine {
             ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
             ConnectCheck::Rejected => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
         }
-        let is_rate_limited = self.conns.get(slot).is_some_and(Conn::is_rate_limited);
+        let is_watched = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() || conn.unanswered.is_some());
         while at < buffer.len() {
             at = self.batch.publish(&mut self.conns, &mut self.accounts, &mut self.subs, slot, (buffer, at), &limits);
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
                 Parsed::Frame(frame, used) => {
-                    if is_rate_limited
-                        && matches!(&frame, Frame::Publish(p) if !self.admit_publish(slot, p.body.len(), now_ns))
-                    {
+                    let verdict =
+                        if is_watched { self.screen_frame(slot, &frame, used, now_ns) } else { Verdict::Process };
+                    if verdict == Verdict::Wait {
                         break;
                     }
                     at += used;
-                    self.handle_client_frame(slot, frame, buffer, now_ns);
+                    if verdict == Verdict::Process {
+                        self.handle_client_frame(slot, frame, buffer, now_ns);
+                    }
                     self.run_deferred();
                     match self.conns.get(slot) {
                         Some(conn) if conn.closing.is_none() => {
@@ -102,6 +104,26 @@ impl Engine {
             }
         }
         FeedResult { used: at - base, need, stall: self.conns.should_stall() }
+    }
+
+    /// Applies rate limits to a frame of `bytes`, and notes a request in lame duck mode.
+    #[inline(never)]
+    fn screen_frame(&mut self, slot: u32, frame: &Frame<'_>, bytes: usize, now_ns: u64) -> Verdict {
+        let verdict = match frame {
+            Frame::Publish(p) => self.judge_publish(slot, p, now_ns),
+            _ => Verdict::Process,
+        };
+        if verdict == Verdict::Wait {
+            return verdict;
+        }
+        match frame {
+            _ if self.was_answered_early(slot, bytes, matches!(frame, Frame::Ping)) => return Verdict::Skip,
+            Frame::Publish(p) if verdict == Verdict::Process && !p.reply.is_empty() => {
+                self.note_request(slot, p, now_ns)
+            }
+            _ => {}
+        }
+        verdict
     }
 
     fn handle_client_frame(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {

@@ -178,6 +178,7 @@ impl Engine {
         self.leafnodes.detach(&self.conns, slot);
         self.jetstream.detach(&mut self.conns, slot);
         self.router.detach(&mut self.conns, slot);
+        self.suspend_claims_of(slot);
         let subs = self.drop_subs(slot);
         self.conns.decrement_account_conns(&mut self.accounts, slot);
         self.routes.detach(slot);

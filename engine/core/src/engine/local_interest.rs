@@ -6,7 +6,7 @@ use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, I
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
-use crate::role_link::api_claims::{LOCAL_API_PREFIX, WATCH_SUBJECT};
+use crate::role_link::api_interest::{LOCAL_API_PREFIX, WATCH_SUBJECT};
 use crate::subjects::reserved::THROTTLE_QUEUE;
 
 impl Engine {

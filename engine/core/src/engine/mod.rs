@@ -14,12 +14,14 @@
 
 mod accounts;
 mod api_requests;
+mod claims;
 mod client_input;
 mod connections;
 mod gateways;
 mod holds;
 mod invariants;
 mod jetstream_link;
+mod lame_duck;
 mod leafnodes;
 mod local_interest;
 mod matching;
@@ -68,6 +70,8 @@ pub struct Engine {
     jetstream: JetStreamLink,
     /// Role link state, used in a jetstream_node.
     router: RouterLink,
+    claims: claims::ClaimState,
+    evictions: lame_duck::Evictions,
     holds: Holds,
     rates: rate_limits::RateLimits,
     mqtt: mqtt::Mqtt,
@@ -101,6 +105,8 @@ impl Engine {
             services: ServiceRequests::new(seed),
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
+            claims: Default::default(),
+            evictions: Default::default(),
             holds: Holds::default(),
             rates: Default::default(),
             mqtt: mqtt::Mqtt::default(),
@@ -132,7 +138,8 @@ impl Engine {
         self.conns.events()
     }
 
-    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes, revocations and interest watches.
+    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes, revocations, refusals,
+    /// evictions and interest watches.
     fn run_deferred(&mut self) {
         while let Some(sub) = self.subs.pop_exhausted() {
             self.remove_sub(sub);
@@ -142,6 +149,12 @@ impl Engine {
         }
         if !self.reads.deferred.is_empty() {
             self.run_deferred_reads();
+        }
+        if self.claims.has_refusals() {
+            self.send_refusals();
+        }
+        if !self.evictions.is_empty() {
+            self.close_answered();
         }
         self.check_watches();
     }

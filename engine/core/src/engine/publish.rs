@@ -7,10 +7,11 @@ use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::mqtt::headers::requested_qos;
+use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::Publish;
 use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
-use crate::routing::Dispatcher;
+use crate::routing::{Dispatcher, FanOut};
 use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
@@ -211,7 +212,7 @@ impl Engine {
         match_id: u32,
         requester: Option<&[u8]>,
     ) -> (u64, bool) {
-        let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, reads, .. } = self;
+        let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, reads, claims, .. } = self;
         if let Some(tracing) = tracing {
             tracing.enter(accounts, message.account, message.subject);
         }
@@ -226,19 +227,31 @@ impl Engine {
         if matched.audited && requester.is_none() && !router.is_jetstream_node() {
             return self.dispatch_api_request(local, message, match_id);
         }
+        let is_claimed = requester.is_some() || !matched.awaited.is_empty() || may_have_marks(message.queue_filter);
+        if is_claimed && claims.marks.is_none() && !router.is_jetstream_node() {
+            return self.dispatch_claimed(local, message, match_id, requester);
+        }
         let sent =
             Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line, &mut account.server_traffic)
-                .on_behalf_of(requester, reads.check.as_deref_mut())
+                .on_behalf_of(requester, reads.check.as_deref_mut(), claims.marks.as_ref())
                 .fan_out(local, message, matched, rng);
-        account.traffic.out_msgs += sent.out_msgs;
-        account.traffic.out_bytes += sent.out_bytes;
-        conns.count_sent(sent.out_msgs, sent.out_bytes);
-        conns.count_forwarded(sent.routed_msgs, sent.routed_bytes);
         let has_services = !matched.services.is_empty();
+        self.count_fan_out(message, &sent);
+        (sent.receivers, has_services)
+    }
+
+    /// Counts the copies of a message, and throttles its publisher if one of them went to a backlog.
+    #[inline]
+    pub(super) fn count_fan_out(&mut self, message: &Message<'_>, sent: &FanOut) {
+        if let Some(account) = self.accounts.get_mut(message.account) {
+            account.traffic.out_msgs += sent.out_msgs;
+            account.traffic.out_bytes += sent.out_bytes;
+        }
+        self.conns.count_sent(sent.out_msgs, sent.out_bytes);
+        self.conns.count_forwarded(sent.routed_msgs, sent.routed_bytes);
         if sent.throttled {
             self.jetstream.throttle(&mut self.conns, message);
         }
-        (sent.receivers, has_services)
     }
 
     /// Sends a 503 for an undelivered request if the client enabled `no_responders` and subscribes to the reply
@@ -248,26 +261,26 @@ impl Engine {
         if delivered > 0 || p.reply.is_empty() || !conn.admission.options.no_responders {
             return;
         }
-        let Some(account) = self.accounts.get(conn.admission.account) else { return };
+        self.send_status(slot, p.reply, &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat(), b"");
+    }
+
+    /// Answers a client's request on its own connection. Returns false if it does not subscribe to the reply subject.
+    pub(super) fn send_status(&mut self, slot: u32, reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
+        let Some(conn) = self.conns.get_mut(slot) else { return false };
+        conn.unanswered.iter_mut().for_each(|unanswered| unanswered.on_delivery(reply));
+        let Some(account) = self.accounts.get(conn.admission.account) else { return false };
         let mut reply_sub = None;
-        account.sublist.for_each_match(p.reply, |found| {
+        account.sublist.for_each_match(reply, |found| {
             reply_sub = reply_sub.or_else(|| {
                 found.iter().copied().find(|&n| self.subs.get(n).is_some_and(|s| s.conn == slot && s.queue.is_none()))
             });
         });
-        // The 503 does not count towards the auto-unsubscribe limit.
-        let Some(sub) = reply_sub.and_then(|sub_id| self.subs.get_mut(sub_id)) else { return };
-        let header_len = 32 + subject.len();
-        let mut line = Vec::with_capacity(p.reply.len() + sub.sid.len() + header_len + 24);
-        line.extend_from_slice(b"HMSG ");
-        line.extend_from_slice(p.reply);
-        line.push(b' ');
-        line.extend_from_slice(&sub.sid);
-        line.extend_from_slice(format!(" {header_len} {header_len}\r\n").as_bytes());
-        line.extend_from_slice(b"NATS/1.0 503\r\nNats-Subject: ");
-        line.extend_from_slice(subject);
-        line.extend_from_slice(b"\r\n\r\n\r\n");
-        self.conns.send(slot, &line);
+        // The status does not count towards the auto-unsubscribe limit.
+        let Some(sub) = reply_sub.and_then(|sub_id| self.subs.get(sub_id)) else { return false };
+        let sizes = format!(" {} {}\r\n", headers.len(), headers.len() + payload.len());
+        let frame = [b"HMSG ", reply, b" ", &sub.sid, sizes.as_bytes(), headers, payload, b"\r\n"].concat();
+        self.conns.send(slot, &frame);
+        true
     }
 
     /// Publishes a message from the control plane. The first `header_bytes` of `body` are the header block.

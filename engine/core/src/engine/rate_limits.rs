@@ -1,8 +1,38 @@
 //! Applies rate limits to connections, and publishes this router's demand for them.
 
+use std::sync::LazyLock;
+
 use crate::engine::Engine;
-use crate::protocol::ConnKind;
+use crate::mqtt::codec::encode::PING_RESPONSE;
+use crate::mqtt::codec::{next_packet, Decoded, Packet};
+use crate::protocol::client::{next_frame, Frame, Limits, Parsed, Publish};
+use crate::protocol::error_codes::ErrorCode;
+use crate::protocol::{errors, ConnKind};
 use crate::rates::{RateLimit, Rates};
+use crate::subjects::reserved::is_consumer_feedback;
+
+/// A larger message counts against the limits even on an ack subject.
+const ACK_BYTES_MAX: usize = 256;
+const REFUSED_STATUS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
+/// JetStream clients read the body of a response, and not its status.
+static REFUSED_BODY: LazyLock<String> =
+    LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::TooManyRequests.to_json()));
+const REFUSED_REASON: &[u8] = b" (rate limit exceeded)";
+
+/// What to do with a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Process,
+    /// It has been answered already.
+    Skip,
+    /// It and all later input wait for the connection's turn.
+    Wait,
+}
+
+/// Whether a publish is free. Delaying an ack would only cause redeliveries.
+pub(super) fn is_exempt(subject: &[u8], body: &[u8]) -> bool {
+    body.len() <= ACK_BYTES_MAX && is_consumer_feedback(subject)
+}
 
 /// Where a router publishes its demand for rate limits.
 #[derive(Debug, Clone)]
@@ -40,7 +70,8 @@ impl Engine {
         let limits = &conn.admission.rate_limits;
         if conn.pace.is_some() || !limits.is_empty() {
             self.rates.table.assign(conn.pace.get_or_insert_default(), limits, now_ns);
-            conn.pace.take_if(|_| limits.is_empty());
+            // The pings that were answered early must not be answered again.
+            conn.pace.take_if(|pace| limits.is_empty() && !pace.pings.has_answered());
         }
     }
 
@@ -57,6 +88,61 @@ impl Engine {
     pub(super) fn admit_publish(&mut self, slot: u32, bytes: usize, now_ns: u64) -> bool {
         let pace = self.conns.get_mut(slot).and_then(|conn| conn.pace.as_mut());
         pace.is_none_or(|pace| self.rates.table.admit(pace, slot, bytes, now_ns))
+    }
+
+    /// Like `admit_publish`, for a NATS client, whose limits may refuse the message instead.
+    pub(super) fn judge_publish(&mut self, slot: u32, p: &Publish<'_>, now_ns: u64) -> Verdict {
+        if is_exempt(p.subject, p.body) || self.admit_publish(slot, p.body.len(), now_ns) {
+            return Verdict::Process;
+        }
+        let Some(conn) = self.conns.get(slot).filter(|conn| conn.refuses_excess()) else { return Verdict::Wait };
+        let options = conn.admission.options;
+        let is_answered = options.headers
+            && !p.reply.is_empty()
+            && self.send_status(slot, p.reply, REFUSED_STATUS, REFUSED_BODY.as_bytes());
+        let pace = self.conns.get_mut(slot).and_then(|conn| conn.pace.as_mut());
+        let is_due = pace.is_some_and(|pace| pace.count_refusal(is_answered, now_ns));
+        if is_due || options.verbose {
+            // Clients report this error to their application, and close their connection on any other.
+            let mut text = Vec::new();
+            errors::push_permissions_violation_for_publish(&mut text, p.subject);
+            self.conns.send_err(slot, &[&text, REFUSED_REASON].concat());
+        }
+        Verdict::Skip
+    }
+
+    /// Notes that a frame of `bytes` has been consumed. Returns true for a ping that `answer_delayed_pings` has answered.
+    pub(super) fn was_answered_early(&mut self, slot: u32, bytes: usize, is_ping: bool) -> bool {
+        let pace = self.conns.get_mut(slot).and_then(|conn| conn.pace.as_mut());
+        pace.is_some_and(|pace| pace.pings.consume(bytes, is_ping))
+    }
+
+    /// Answers pings in `input`, which is all that a delayed client has sent and `feed` has not consumed. The client would
+    /// otherwise take its connection for dead, and publish on a new one.
+    ///
+    /// A NATS client also takes a PONG as proof that its messages have been processed, so its last PING keeps waiting.
+    pub fn answer_delayed_pings(&mut self, slot: u32, input: &[u8]) {
+        let control_line_max = self.conns.settings().control_line_max;
+        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.kind == ConnKind::Client) else { return };
+        let (version, payload_max) = (conn.mqtt_version(), conn.admission.payload_max);
+        let limits = Limits { control_line_max, payload_max, headers: conn.admission.options.headers };
+        let next = |rest: &[u8]| match version {
+            Some(_) => match next_packet(rest, version, usize::MAX) {
+                Decoded::Packet(packet, used) => Some((used, matches!(packet, Packet::Ping))),
+                Decoded::Incomplete(_) | Decoded::Error(_) => None,
+            },
+            None => match next_frame(rest, &limits) {
+                Parsed::Frame(frame, used) => Some((used, matches!(frame, Frame::Ping))),
+                Parsed::Incomplete(_) | Parsed::Error(_) => None,
+            },
+        };
+        let count = conn.pace.as_mut().map_or(0, |pace| pace.pings.scan(input, next, usize::from(version.is_none())));
+        for _ in 0..count {
+            match version {
+                Some(_) => self.conns.send_packet(slot, PING_RESPONSE),
+                None => self.conns.send(slot, b"PONG\r\n"),
+            }
+        }
     }
 
     /// Returns true if the connection was waiting.

@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
+use crate::cluster::InterestRef;
 use crate::connections::Sub;
 use crate::engine::Engine;
+use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
 use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
@@ -62,59 +64,81 @@ impl Engine {
         if !scope.includes(kind) || (is_extension && !may_throttle) {
             return;
         }
-        let Self { conns, accounts, subs, .. } = self;
-        let Some(conn) = conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
+        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
+        let name = queue.map(|(name, _)| name);
+        if is_claim(name) && !conn.follows_claims() {
+            return;
+        }
         let Some(account_id) = account_id else {
             if !conn.defer_interest(account, origin, subject, queue) {
                 return self.close_for_max_subs(slot);
             }
             return self.report_unknown_account(slot, account);
         };
-        let Some(account) = accounts.get_mut(account_id) else { return };
-        let key = remote_sub_key(account_id, origin, subject, queue.map(|(name, _)| name));
-        let weight = queue.map_or(1, |(_, weight)| weight);
-        let before = match conn.subs.get(key.as_slice()).and_then(|&existing| subs.get_mut(existing)) {
+        let key = remote_sub_key(account_id, origin, subject, name);
+        let (interest, weight) = ((account_id, subject, name), queue.map_or(1, |(_, weight)| weight));
+        let before = match conn.subs.get(key.as_slice()).and_then(|&existing| self.subs.get_mut(existing)) {
             Some(existing) if existing.draining => {
                 existing.draining = false;
                 0
             }
             Some(existing) if existing.weight == weight => return,
             Some(existing) => std::mem::replace(&mut existing.weight, weight),
+            None if conn.subs.len() + conn.deferred_interest.len() >= conn.admission.subs_max as usize => {
+                return self.close_for_max_subs(slot);
+            }
             None => {
-                if conn.subs.len() + conn.deferred_interest.len() >= conn.admission.subs_max as usize {
-                    self.close_for_max_subs(slot);
-                    return;
-                }
-                // A leafnode's request can overtake the interest in its reply at a gateway, as a client's can.
-                let created_ns = if kind == ConnKind::LeafSpoke { conn.last_in_ns } else { 0 };
-                account.newest_sub_ns = account.newest_sub_ns.max(created_ns);
-                subs.insert(conn, account, subject, |position| Sub {
-                    conn: slot,
-                    account: account_id,
-                    delivered: 0,
-                    max: 0,
-                    weight,
-                    origin,
-                    draining: false,
-                    created_ns,
-                    filtered: false,
-                    position,
-                    subject: subject.into(),
-                    queue: queue.map(|(name, _)| name.into()),
-                    sid: key.into(),
-                });
-
-                0
+                let added = self.insert_remote_sub(slot, origin, interest, weight, key);
+                return added.filter(|_| is_claim(name)).into_iter().for_each(|claim| self.add_claim(claim));
             }
         };
+        self.announce_remote_sub(slot, origin, interest, (before, weight));
+    }
+
+    /// Adds interest under `key`, and returns its ID unless the connection has it already.
+    pub(super) fn insert_remote_sub(
+        &mut self,
+        slot: u32,
+        origin: Option<u32>,
+        interest: InterestRef<'_>,
+        weight: u32,
+        key: Vec<u8>,
+    ) -> Option<u32> {
+        let (account_id, subject, queue) = interest;
+        let conn = self.conns.get_mut(slot).filter(|conn| !conn.subs.contains_key(key.as_slice()))?;
+        let account = self.accounts.get_mut(account_id)?;
+        // A leafnode's request can overtake the interest in its reply at a gateway, as a client's can.
+        let created_ns = if conn.kind == ConnKind::LeafSpoke { conn.last_in_ns } else { 0 };
+        account.newest_sub_ns = account.newest_sub_ns.max(created_ns);
+        let id = self.subs.insert(conn, account, subject, |position| Sub {
+            conn: slot,
+            account: account_id,
+            delivered: 0,
+            max: 0,
+            weight,
+            origin,
+            draining: false,
+            created_ns,
+            filtered: false,
+            position,
+            subject: subject.into(),
+            queue: queue.map(Into::into),
+            sid: key.into(),
+        });
+        self.announce_remote_sub(slot, origin, interest, (0, weight));
+        Some(id)
+    }
+
+    /// Propagates remote interest whose weight has changed.
+    fn announce_remote_sub(&mut self, slot: u32, origin: Option<u32>, interest: InterestRef<'_>, weights: (u32, u32)) {
+        let ((account_id, subject, queue), (before, weight)) = (interest, weights);
         self.accounts.invalidate_matches(account_id, subject);
-        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue.map(|(name, _)| name), true);
+        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue, true);
         self.review_holds(
             account_id,
             subject,
             SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true },
         );
-        let interest = (account_id, subject, queue.map(|(name, _)| name));
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
             self.interest_changed(slot, origin, interest, i64::from(weight) - i64::from(before));
         }

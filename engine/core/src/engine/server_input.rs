@@ -1,14 +1,17 @@
 //! Parses and dispatches frames from other servers and role links.
 
 use crate::engine::client_input::{ConnectCheck, FeedResult};
+use crate::engine::rate_limits::is_exempt;
 use crate::engine::remote_interest::is_valid_interest;
 use crate::engine::tracing::may_be_traced;
 use crate::engine::Engine;
 use crate::monitoring::Event;
-use crate::protocol::client::Limits;
+use crate::protocol::claim::may_have_marks;
+use crate::protocol::client::{Limits, ParseError};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::{next_frame, Dialect, Frame, Parsed, RoutedMessage};
 use crate::protocol::{push_tail, ConnKind, Message};
+use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::is_served_at_origin;
 use crate::role_link::trace::CONTROL_PREFIX;
 use crate::subjects::subject;
@@ -44,7 +47,7 @@ impl Engine {
                         break;
                     }
                     if is_rate_limited
-                        && matches!(&frame, Frame::Message(m) if !self.admit_publish(slot, m.body.len(), now_ns))
+                        && matches!(&frame, Frame::Message(m) if !is_exempt(m.subject, m.body) && !self.admit_publish(slot, m.body.len(), now_ns))
                     {
                         break;
                     }
@@ -96,6 +99,14 @@ impl Engine {
                 if self.conns.has_blocked_deliveries() {
                     self.hold_destination(slot, &message, now_ns);
                 }
+            }
+            Frame::Control(line) if ClaimControl::parse(line).is_some() && conn.follows_claims() => {
+                ClaimControl::parse(line)
+                    .into_iter()
+                    .for_each(|control| self.handle_claim_control(slot, control, now_ns))
+            }
+            Frame::Control(line) if !kind.is_role_link() => {
+                self.handle_parse_error(slot, ParseError::UnknownOperation, line)
             }
             Frame::Control(line) if line.starts_with(CONTROL_PREFIX) => self.handle_trace_control(slot, line, now_ns),
             Frame::Control(line) if kind == ConnKind::JetStream => {
@@ -244,6 +255,9 @@ impl Engine {
             borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
             now_ns,
         };
+        if may_have_marks(message.queue_filter) && from_kind != ConnKind::Router && self.pass_to_leader(&message) {
+            return 1;
+        }
         if from_kind == ConnKind::JetStream {
             return self.publish_from_jetstream(&message, cached.map(|(_, matched)| matched));
         }

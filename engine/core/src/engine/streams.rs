@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::engine::Engine;
 use crate::monitoring::Backlog;
-use crate::role_link::api_claims::{LOCAL_API_PREFIX, WATCH_SUBJECT};
+use crate::protocol::claim::{GroupKey, Mark};
+use crate::role_link::api_interest::{LOCAL_API_PREFIX, WATCH_SUBJECT};
+use crate::role_link::control::ClaimControl;
 use crate::role_link::publish_group;
-use crate::role_link::stream_input::Capacity;
+use crate::role_link::stream_input::{Capacity, Record};
 use crate::subjects::reserved::THROTTLE_QUEUE;
 use crate::subjects::subject;
 
@@ -86,15 +88,25 @@ impl Engine {
         self.router.unwatch_interest(&mut self.conns, id)
     }
 
-    /// Keeps the API requests for a stream from the control plane, because another node answers them. An empty name
-    /// selects account info and the names and list of streams.
-    pub fn park_api_requests(&mut self, account: u32, stream: &[u8], until_ns: u64) {
-        self.router.park_api_requests(account, stream, until_ns)
+    /// Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports interest
+    /// once the messages that they have already sent have arrived.
+    pub fn suspend_claims(&mut self, group_key: u64, watch: u64) {
+        self.router.control_claims(&mut self.conns, ClaimControl::Suspend { id: watch, group: GroupKey(group_key) })
     }
 
-    /// Stops parking API requests, and delivers the recent ones.
-    pub fn release_api_requests(&mut self, now_ns: u64) {
-        self.router.release_api_requests(&mut self.conns, now_ns)
+    /// Tells this node's router that a group will not be claimed again.
+    pub fn end_claims(&mut self, group_key: u64) {
+        self.router.control_claims(&mut self.conns, ClaimControl::End { group: GroupKey(group_key) })
+    }
+
+    /// Has `watch` report interest once no message waits in this node's router.
+    pub fn await_forwarding(&mut self, watch: u64) {
+        self.router.control_claims(&mut self.conns, ClaimControl::AwaitForwarding { id: watch })
+    }
+
+    /// Sends an API request on to the leader of a group.
+    pub fn forward_request(&mut self, group_key: u64, account: u32, request: &Record<'_>) {
+        self.router.forward(&mut self.conns, &self.accounts, account, request, Mark::Ask(GroupKey(group_key)))
     }
 
     /// Throttles and rejects API requests. `queued` returns the deliveries of an account that have left `events` and

@@ -3,6 +3,7 @@
 use crate::collections::hash::BytesMap;
 use crate::connections::Sub;
 use crate::engine::Engine;
+use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
 use crate::routing::holds::SubscriptionChange;
 use crate::subjects::reserved::is_router_queue;
@@ -122,6 +123,9 @@ impl Engine {
     /// Removes a subscription and propagates the interest change.
     pub(super) fn remove_sub(&mut self, sub_id: u32) {
         let Some(sub) = self.subs.remove(&mut self.conns, &mut self.accounts, sub_id) else { return };
+        if sub.weight > 0 && is_claim(sub.queue.as_deref()) {
+            self.remove_claim(sub_id, &sub);
+        }
         self.accounts.invalidate_matches(sub.account, &sub.subject);
         self.jetstream.notify_watches(&self.accounts, sub.account, &sub.subject, sub.queue.as_deref(), false);
         let change = SubscriptionChange { conn: sub.conn, is_queue: sub.queue.is_some(), is_added: false };

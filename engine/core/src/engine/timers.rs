@@ -13,6 +13,8 @@ impl Engine {
             self.conns.next_trim_ns(),
             self.jetstream.next_due_ns(),
             self.router.next_due_ns(),
+            self.claims.next_due_ns(),
+            self.evictions.next_due_ns(),
             self.holds.next_due_ns(),
             self.rates.table.next_due_ns(),
             self.next_mqtt_due_ns(),
@@ -50,6 +52,8 @@ impl Engine {
         self.jetstream.expire_probes(now_ns);
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);
+        self.tick_claims(now_ns);
+        self.tick_evictions(now_ns);
         self.tick_holds(now_ns);
         self.tick_rate_limits(now_ns);
     }

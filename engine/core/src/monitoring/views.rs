@@ -122,6 +122,8 @@ pub struct RateView {
     pub bytes_per_s: u64,
     /// The total length of the waits that have ended.
     pub waited_ns: u64,
+    /// The number of messages that were refused instead of delayed.
+    pub refused: u64,
     /// When the current wait began.
     pub waiting_since_ns: Option<u64>,
 }

@@ -1,5 +1,6 @@
 //! The NATS client and server protocols: stateless parsers, messages and error texts.
 
+pub(crate) mod claim;
 pub mod client;
 mod conn_kind;
 pub mod connect;

@@ -15,7 +15,7 @@ pub enum Dialect {
     Leaf,
     /// Lines carry the account and never an origin cluster.
     Gateway,
-    /// Lines carry the account, and `CTL` is allowed.
+    /// Lines carry the account.
     RoleLink,
 }
 
@@ -64,7 +64,7 @@ pub enum Frame<'a> {
         /// True for `A+`.
         interested: bool,
     },
-    /// `CTL arguments` on a role link.
+    /// `CTL arguments` on a role link, or between routers that follow claims.
     Control(&'a [u8]),
     /// A frame with no effect on this connection, such as `+OK`.
     Ignored,
@@ -215,7 +215,7 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Par
         Verb::AccountSubscribe | Verb::AccountUnsubscribe if dialect != Dialect::Gateway => Some(Frame::Ignored),
         Verb::AccountSubscribe => parse_account_interest(line, true),
         Verb::AccountUnsubscribe => parse_account_interest(line, false),
-        Verb::Control if dialect == Dialect::RoleLink => Some(Frame::Control(line)),
+        Verb::Control if dialect != Dialect::Leaf => Some(Frame::Control(line)),
         Verb::Control => return Parsed::Error(ParseError::UnknownOperation),
         Verb::Ignored => Some(Frame::Ignored),
     };

@@ -6,6 +6,7 @@
 mod bucket;
 mod meter;
 mod pace;
+mod pings;
 mod sharing;
 
 use std::cmp::Reverse;
@@ -32,6 +33,9 @@ pub struct RateLimit {
     pub messages_per_s: u64,
     /// Bytes of headers and payloads per second; 0 means unlimited.
     pub bytes_per_s: u64,
+    // The remaining fields are optional in Python.
+    /// A NATS client's messages above any of its limits are refused instead of delayed.
+    pub refuses: bool,
 }
 
 /// A connection's turn at a limit.
@@ -197,7 +201,11 @@ mod tests {
     #[test]
     fn limit_is_removed_once_it_has_refilled_without_connections() {
         let (mut rates, mut pace) = (Rates::default(), Pace::default());
-        rates.assign(&mut pace, &[RateLimit { key: [1].into(), messages_per_s: 0, bytes_per_s: 1000 }], 1);
+        rates.assign(
+            &mut pace,
+            &[RateLimit { key: [1].into(), messages_per_s: 0, bytes_per_s: 1000, refuses: false }],
+            1,
+        );
         assert!(rates.admit(&mut pace, 0, 1000, 1));
         rates.assign(&mut pace, &[], 1);
         let mut last_ns = 0;

@@ -1,5 +1,10 @@
 //! What a connection with rate limits remembers.
 
+use super::pings::DelayedPings;
+
+/// A client gets at most one error in this time for refused messages that have no reply subject.
+const ERROR_INTERVAL_NS: u64 = 100_000_000;
+
 /// A connection's state under one limit.
 #[derive(Debug)]
 pub(super) struct Membership {
@@ -18,9 +23,26 @@ pub(crate) struct Pace {
     pub(super) changed_ns: u64,
     /// The total length of the waits that have ended.
     pub(super) waited_ns: u64,
+    pub(crate) pings: DelayedPings,
+    refused: u64,
+    error_due_ns: u64,
 }
 
 impl Pace {
+    /// Counts a refused message. Returns whether the client must get an error for it.
+    pub(crate) fn count_refusal(&mut self, is_answered: bool, now_ns: u64) -> bool {
+        self.refused += 1;
+        let is_due = !is_answered && self.error_due_ns <= now_ns;
+        if is_due {
+            self.error_due_ns = now_ns + ERROR_INTERVAL_NS;
+        }
+        is_due
+    }
+
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused
+    }
+
     pub(crate) fn is_waiting(&self) -> bool {
         self.ticket != 0
     }

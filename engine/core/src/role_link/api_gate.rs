@@ -1,13 +1,12 @@
 //! Admits the JetStream API requests that reach a jetstream_node (ADR-0039).
 //!
-//! A request is parked, passed to the stream worker or the control plane, or rejected. An account whose requests
+//! A request is passed to the stream worker or the control plane, or rejected. An account whose requests
 //! accumulate is throttled at the routers long before any is rejected, and the event queue never has to drop one.
 
 use std::collections::BTreeMap;
 
 use crate::monitoring::{Backlog, Event, EventQueue};
 use crate::protocol::error_codes::ErrorCode;
-use crate::role_link::api_parking::{self, Parking};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
 use crate::role_link::stream_input::{Intake, Record, KIND_BITS, SOLE_API_READ};
 use crate::role_link::stream_output::{MessageWriter, OutgoingMessage};
@@ -15,8 +14,6 @@ use crate::role_link::trace::REPORT_ACCOUNT;
 
 /// The tag of API requests for the control plane.
 pub const REQUEST_TAG: u64 = 1 << 32;
-/// The tag of API requests that the engine kept while another node was responsible.
-pub const PARKED_TAG: u64 = REQUEST_TAG + 1;
 /// The tag of the number of an account's API requests that the engine has rejected, in decimal.
 pub const REJECTED_TAG: u64 = REQUEST_TAG + 2;
 /// The tag of API requests that no other jetstream_node has received.
@@ -121,7 +118,6 @@ pub(super) struct ThrottleChange {
 
 #[derive(Debug, Default)]
 pub(super) struct ApiGate {
-    pub parking: Parking,
     loads: BTreeMap<u32, Load>,
     total: Backlog,
     rejections: Vec<Rejection>,
@@ -131,17 +127,11 @@ pub(super) struct ApiGate {
 
 impl ApiGate {
     /// Takes a delivery with [`REQUEST_TAG`]. The record's tag is `API_READ` or `SOLE_API_READ`.
-    pub fn admit(&mut self, account: u32, request: &Record<'_>, to: (&mut Intake, &mut EventQueue), now_ns: u64) {
+    pub fn admit(&mut self, account: u32, request: &Record<'_>, to: (&mut Intake, &mut EventQueue)) {
         let (intake, events) = to;
         let Some(subject) = ApiSubject::parse(request.subject) else {
-            return events.push(to_delivery(REQUEST_TAG, account, request));
+            return events.push(to_request(account, request));
         };
-        if !is_sole(request) && self.parking.covers(account, &subject, now_ns) {
-            if !request.reply.is_empty() && request.bytes() <= api_parking::REQUEST_BYTES_MAX {
-                self.parking.park(to_delivery(PARKED_TAG, account, request), now_ns);
-            }
-            return;
-        }
         let load =
             self.loads.entry(account).or_insert_with(|| Load { prefix: subject.prefix.into(), ..Load::default() });
         if load.total().reaches(ACCOUNT_MAX) || (self.total.reaches(NODE_MAX) && load.total().reaches(RESERVED)) {
@@ -228,7 +218,6 @@ impl ApiGate {
 
     /// Forgets what the router knew, because the link has closed.
     pub fn on_link_closed(&mut self) {
-        self.parking.end_leases();
         self.loads.values_mut().for_each(|load| load.is_throttled = false);
     }
 }
@@ -258,16 +247,25 @@ fn has_plain_headers(block: &[u8]) -> bool {
 
 /// A request that changes something gets the error for an unknown outcome, because another node may execute it.
 fn error_for(target: ApiTarget<'_>) -> String {
-    let too_many = ErrorCode::TooManyRequests.to_json();
+    let is_read = !matches!(target, ApiTarget::Stream | ApiTarget::EveryNode | ApiTarget::Other);
+    error_response(target, if is_read { ErrorCode::TooManyRequests } else { ErrorCode::Unavailable })
+}
+
+/// Returns the response to a request that has not reached a leader.
+pub(crate) fn unavailable_response(subject: &[u8]) -> String {
+    error_response(ApiSubject::parse(subject).map_or(ApiTarget::Other, |parsed| parsed.target), ErrorCode::Unavailable)
+}
+
+fn error_response(target: ApiTarget<'_>, code: ErrorCode) -> String {
+    let error = code.to_json();
     let typed = |response: &str, fields: &str| {
-        format!(r#"{{"type":"io.nats.jetstream.api.v1.{response}_response","error":{too_many}{fields}}}"#)
+        format!(r#"{{"type":"io.nats.jetstream.api.v1.{response}_response","error":{error}{fields}}}"#)
     };
     match target {
         ApiTarget::StreamInfo => typed("stream_info", r#","total":0,"offset":0,"limit":0"#),
         ApiTarget::ConsumerInfo(_) => typed("consumer_info", ""),
         ApiTarget::MessageGet => typed("stream_msg_get", ""),
-        ApiTarget::Account => format!(r#"{{"error":{too_many}}}"#),
-        ApiTarget::Consumers | ApiTarget::Other => format!(r#"{{"error":{}}}"#, ErrorCode::Unavailable.to_json()),
+        _ => format!(r#"{{"error":{error}}}"#),
     }
 }
 
@@ -317,7 +315,7 @@ mod tests {
                 headers: headers.as_bytes(),
                 payload: b"",
             };
-            (0..count).for_each(|_| self.gate.admit(account, &record, (&mut self.intake, &mut self.events), 1));
+            (0..count).for_each(|_| self.gate.admit(account, &record, (&mut self.intake, &mut self.events)));
         }
 
         fn throttles(&mut self) -> Vec<(u32, bool)> {
@@ -359,12 +357,11 @@ mod tests {
     }
 
     #[test]
-    fn sole_request_is_not_parked_and_keeps_its_mark() {
+    fn sole_request_keeps_its_mark() {
         let mut node = Node::new();
-        node.gate.parking.lease(1, b"S", 2);
         for subject in [&b"$JS.API.CONSUMER.NAMES.S"[..], b"$JS.API.STREAM.INFO.S"] {
             let request = Record { tag: SOLE_API_READ, subject, reply: b"r", headers: b"", payload: b"" };
-            node.gate.admit(1, &request, (&mut node.intake, &mut node.events), 1);
+            node.gate.admit(1, &request, (&mut node.intake, &mut node.events));
         }
         let (input, mut output) = (node.intake.swap_buffer(Vec::new()).0, Vec::new());
         records(&input).for_each(|request| ReadOutcome::Declined(request).push(&mut output, 1));
@@ -380,20 +377,5 @@ mod tests {
         node.send(1, "STREAM.MSG.GET.S", "NATS/1.0\r\nNatsfleet-Requester: {}\r\nNatsfleet-Reader: +a\r\n\r\n", 1);
         node.send(1, "STREAM.INFO.S", "NATS/1.0\r\n\r\nNats-Required-Api-Level: 9\r\n\r\n", 1);
         assert_eq!((node.events.len(), node.intake.is_empty()), (2, true));
-    }
-
-    #[test]
-    fn parked_requests_return_on_release() {
-        let mut node = Node::new();
-        node.gate.parking.lease(1, b"S", 2);
-        node.gate.parking.lease(1, b"", 2);
-        node.gate.parking.lease(1, b"EXPIRED", 1);
-        for request in ["CONSUMER.CREATE.S.C", "INFO", "STREAM.LEADER.STEPDOWN.S", "CONSUMER.NAMES.EXPIRED"] {
-            node.send(1, request, "", 1);
-        }
-        node.send(2, "INFO", "", 1);
-        assert_eq!((node.gate.parking.release(1).count(), node.events.len()), (2, 3));
-        node.send(1, "INFO", "", 1);
-        assert_eq!(node.events.len(), 4);
     }
 }

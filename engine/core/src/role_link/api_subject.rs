@@ -9,11 +9,13 @@ pub enum ApiTarget<'a> {
     ConsumerInfo(&'a [u8]),
     /// `STREAM.MSG.GET`.
     MessageGet,
-    /// Another request about consumers, which the stream's leader answers.
-    Consumers,
+    /// Another request that the stream's leader answers.
+    Stream,
     /// Account info, or the names or list of streams, which the meta leader answers.
     Account,
-    /// Any other request.
+    /// `META.RESCUE`, which needs no leader.
+    EveryNode,
+    /// Any other request, which the meta leader answers.
     Other,
 }
 
@@ -24,7 +26,7 @@ pub struct ApiSubject<'a> {
     pub prefix: &'a [u8],
     /// What the request asks for.
     pub target: ApiTarget<'a>,
-    /// The stream's name. Empty for `Account` and `Other`.
+    /// The stream's name. Empty unless the stream's leader answers.
     pub stream: &'a [u8],
 }
 
@@ -41,8 +43,13 @@ impl<'a> ApiSubject<'a> {
             [Some(b"CONSUMER"), Some(b"INFO"), Some(stream), Some(name), None] => {
                 (ApiTarget::ConsumerInfo(name), stream)
             }
-            [Some(b"CONSUMER"), Some(b"CREATE" | b"DELETE" | b"NAMES" | b"LIST"), Some(stream), ..]
-            | [Some(b"CONSUMER"), Some(b"DURABLE"), Some(b"CREATE"), Some(stream), _] => (ApiTarget::Consumers, stream),
+            [Some(b"CONSUMER"), Some(b"DURABLE" | b"LEADER" | b"PEER"), Some(_), Some(stream), _]
+            | [Some(b"CONSUMER"), Some(_), Some(stream), ..]
+            | [Some(b"STREAM"), Some(b"MSG" | b"LEADER"), Some(_), Some(stream), None]
+            | [Some(b"STREAM"), Some(b"PURGE" | b"SNAPSHOT" | b"IMPORT" | b"EXPORT"), Some(stream), None, _] => {
+                (ApiTarget::Stream, stream)
+            }
+            [Some(b"META"), Some(b"RESCUE"), None, ..] => (ApiTarget::EveryNode, b""),
             [Some(b"INFO"), None, ..] | [Some(b"STREAM"), Some(b"NAMES" | b"LIST"), None, ..] => {
                 (ApiTarget::Account, b"")
             }
@@ -62,11 +69,14 @@ mod tests {
             ("STREAM.INFO.S", ApiTarget::StreamInfo, "S"),
             ("STREAM.INFO.S.x", ApiTarget::Other, ""),
             ("STREAM.MSG.GET.S", ApiTarget::MessageGet, "S"),
-            ("STREAM.MSG.DELETE.S", ApiTarget::Other, ""),
+            ("STREAM.MSG.DELETE.S", ApiTarget::Stream, "S"),
+            ("STREAM.PURGE.S", ApiTarget::Stream, "S"),
+            ("STREAM.DELETE.S", ApiTarget::Other, ""),
+            ("META.RESCUE", ApiTarget::EveryNode, ""),
             ("CONSUMER.INFO.S.C", ApiTarget::ConsumerInfo(b"C"), "S"),
-            ("CONSUMER.INFO.S", ApiTarget::Other, ""),
-            ("CONSUMER.CREATE.S.C.a.b", ApiTarget::Consumers, "S"),
-            ("CONSUMER.LEADER.STEPDOWN.S.C", ApiTarget::Other, ""),
+            ("CONSUMER.INFO.S", ApiTarget::Stream, "S"),
+            ("CONSUMER.CREATE.S.C.a.b", ApiTarget::Stream, "S"),
+            ("CONSUMER.LEADER.STEPDOWN.S.C", ApiTarget::Stream, "S"),
             ("INFO", ApiTarget::Account, ""),
             ("STREAM.LIST", ApiTarget::Account, ""),
         ] {

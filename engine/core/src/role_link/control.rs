@@ -2,6 +2,8 @@
 //!
 //! The upper 32 bits of an `id` are the stream's Raft group; the router treats the lower bits as opaque.
 
+use crate::protocol::claim::GroupKey;
+
 /// A subject in an account, with the queue group that must be subscribed to it, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Address<'a> {
@@ -19,7 +21,8 @@ pub(super) enum Control<'a> {
     /// To the router: cancel a watch.
     Unwatch { id: u64 },
     /// To the router: report if a waiting pull request's inbox loses interest in the next few seconds.
-    Probe { id: u64, address: Address<'a> },
+    /// If it `was_gone`, report if the interest returns.
+    Probe { id: u64, address: Address<'a>, was_gone: bool },
     /// To the router: stop advertising a subscription, but keep forwarding messages that other servers have already
     /// sent.
     Drain { address: Address<'a> },
@@ -29,6 +32,8 @@ pub(super) enum Control<'a> {
     Interest { id: u64, interested: bool },
     /// From the router: a probed inbox has no interest.
     Gone { id: u64, subject: &'a [u8] },
+    /// From the router: a probed inbox that was gone has interest again.
+    Present { id: u64, subject: &'a [u8] },
     /// From the router: this stream's deliveries are about to overflow a route, or no longer are.
     Pause { group: u32, paused: bool },
 }
@@ -50,11 +55,12 @@ impl<'a> Control<'a> {
             b"SEQ" => Self::Sequence { id },
             b"WATCH" => Self::Watch { id, address: parse_address(tokens)? },
             b"UNWATCH" => Self::Unwatch { id },
-            b"PROBE" => Self::Probe { id, address: parse_address(tokens)? },
+            b"PROBE" | b"AWAITINBOX" => Self::Probe { id, address: parse_address(tokens)?, was_gone: verb != b"PROBE" },
             b"DRAIN" => Self::Drain { address: parse_address(tokens)? },
             b"UNDELIVERED" => Self::Undelivered { id },
             b"INTEREST" | b"NOINTEREST" => Self::Interest { id, interested: verb == b"INTEREST" },
             b"GONE" => Self::Gone { id, subject: tokens.next()? },
+            b"PRESENT" => Self::Present { id, subject: tokens.next()? },
             b"PAUSE" | b"RESUME" => Self::Pause { group: id.try_into().ok()?, paused: verb == b"PAUSE" },
             _ => return None,
         })
@@ -67,11 +73,14 @@ impl<'a> Control<'a> {
             Self::Sequence { id } => ("SEQ", id, [None; 3]),
             Self::Watch { id, address } => ("WATCH", id, tokens(address)),
             Self::Unwatch { id } => ("UNWATCH", id, [None; 3]),
-            Self::Probe { id, address } => ("PROBE", id, tokens(address)),
+            Self::Probe { id, address, was_gone } => {
+                (if was_gone { "AWAITINBOX" } else { "PROBE" }, id, tokens(address))
+            }
             Self::Drain { address } => ("DRAIN", 0, tokens(address)),
             Self::Undelivered { id } => ("UNDELIVERED", id, [None; 3]),
             Self::Interest { id, interested } => (if interested { "INTEREST" } else { "NOINTEREST" }, id, [None; 3]),
             Self::Gone { id, subject } => ("GONE", id, [Some(subject), None, None]),
+            Self::Present { id, subject } => ("PRESENT", id, [Some(subject), None, None]),
             Self::Pause { group, paused } => (if paused { "PAUSE" } else { "RESUME" }, group.into(), [None; 3]),
         };
         let mut line = format!("CTL {verb} {id}").into_bytes();
@@ -81,6 +90,47 @@ impl<'a> Control<'a> {
         }
         line.extend_from_slice(b"\r\n");
         line
+    }
+}
+
+/// The `CTL` lines about claims. `Suspend` and `Done` also cross routes and gateways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimControl {
+    /// The sender's claims of the group end, and its messages must wait for the next ones. Unless `id` is 0, the receiver
+    /// confirms this behind all messages that will still reach the sender.
+    Suspend { id: u64, group: GroupKey },
+    /// To the router: the group's stream has been deleted.
+    End { group: GroupKey },
+    /// To the router: confirm when no message waits for a leader any more.
+    AwaitForwarding { id: u64 },
+    /// The confirmation.
+    Done { id: u64 },
+}
+
+impl ClaimControl {
+    /// Parses the arguments of a `CTL` line.
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut tokens = line.split(|&byte| byte == b' ');
+        let verb = tokens.next()?;
+        let mut number = || parse_number(tokens.next()?);
+        Some(match verb {
+            b"SUSPEND" => Self::Suspend { id: number()?, group: GroupKey(number()?) },
+            b"END" => Self::End { group: GroupKey(number()?) },
+            b"AWAIT" => Self::AwaitForwarding { id: number()? },
+            b"DONE" => Self::Done { id: number()? },
+            _ => return None,
+        })
+    }
+
+    /// Encodes the complete protocol line.
+    pub fn encode(self) -> Vec<u8> {
+        let line = match self {
+            Self::Suspend { id, group } => format!("CTL SUSPEND {id} {}\r\n", group.0),
+            Self::End { group } => format!("CTL END {}\r\n", group.0),
+            Self::AwaitForwarding { id } => format!("CTL AWAIT {id}\r\n"),
+            Self::Done { id } => format!("CTL DONE {id}\r\n"),
+        };
+        line.into_bytes()
     }
 }
 
@@ -100,12 +150,14 @@ mod tests {
             Control::Sequence { id: u64::MAX },
             Control::Watch { id: 1, address: Address { queue: Some(b"q"), ..address } },
             Control::Unwatch { id: 2 },
-            Control::Probe { id: 3, address },
+            Control::Probe { id: 3, address, was_gone: false },
+            Control::Probe { id: 3, address, was_gone: true },
             Control::Drain { address },
             Control::Undelivered { id: 4 },
             Control::Interest { id: 5, interested: true },
             Control::Interest { id: 5, interested: false },
             Control::Gone { id: 6, subject: b"inbox" },
+            Control::Present { id: 6, subject: b"inbox" },
             Control::Pause { group: 7, paused: true },
             Control::Pause { group: 7, paused: false },
         ] {

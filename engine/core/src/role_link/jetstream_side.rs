@@ -9,14 +9,15 @@ use std::sync::LazyLock;
 use crate::accounts::Accounts;
 use crate::connections::{Admission, Conn, Connections, LINK_PENDING_MAX};
 use crate::monitoring::{Backlog, Event, EventQueue};
+use crate::protocol::claim::{GroupKey, Mark};
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
-use crate::role_link::control::{group_of, Address, Control};
+use crate::role_link::control::{group_of, Address, ClaimControl, Control};
 use crate::role_link::stream_input::{
     Capacity, Intake, Record, Rejected, RejectionCause, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
 };
-use crate::role_link::stream_output::{decode_messages, MessageWriter, OutgoingMessage};
+use crate::role_link::stream_output::{decode_messages, MessageWriter, OutgoingMessage, FORWARD_ACCOUNT};
 use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 use crate::subjects::subject;
@@ -56,6 +57,8 @@ pub(crate) struct RouterLink {
     /// Input queued for the stream worker.
     intake: Intake,
     api: ApiGate,
+    /// The last group that was suspended. The keys of all groups start alike.
+    suspended: Option<GroupKey>,
 }
 
 impl RouterLink {
@@ -74,23 +77,41 @@ impl RouterLink {
         self.intake.enqueue(account, record);
     }
 
-    /// Parks, queues or rejects an API request.
-    pub(crate) fn admit_api_request(
-        &mut self,
+    /// Queues or rejects an API request.
+    pub(crate) fn admit_api_request(&mut self, account: u32, request: &Record<'_>, events: &mut EventQueue) {
+        self.api.admit(account, request, (&mut self.intake, events));
+    }
+
+    pub(crate) fn control_claims(&mut self, conns: &mut Connections, control: ClaimControl) {
+        if let ClaimControl::Suspend { group, .. } = control {
+            self.suspended = Some(group);
+        }
+        self.send_to_router(conns, &control.encode());
+    }
+
+    /// Reports the router's confirmation of a `ClaimControl` line.
+    pub(crate) fn report_done(&self, conns: &mut Connections, id: u64) {
+        conns.emit(Event::InterestChanged { watch: id, interested: true });
+    }
+
+    /// Has the router take a request to the leader in `mark`.
+    pub(crate) fn forward(
+        &self,
+        conns: &mut Connections,
+        accounts: &Accounts,
         account: u32,
         request: &Record<'_>,
-        events: &mut EventQueue,
-        now_ns: u64,
+        mark: Mark,
     ) {
-        self.api.admit(account, request, (&mut self.intake, events), now_ns);
-    }
-
-    pub(crate) fn park_api_requests(&mut self, account: u32, stream: &[u8], until_ns: u64) {
-        self.api.parking.lease(account, stream, until_ns);
-    }
-
-    pub(crate) fn release_api_requests(&mut self, conns: &mut Connections, now_ns: u64) {
-        self.api.parking.release(now_ns).for_each(|request| conns.emit(request));
+        let Some(to) = address_of(accounts, account, request.subject, None) else { return };
+        let Record { reply, headers, payload, .. } = *request;
+        let (verb, sizes) = match headers.len() {
+            0 => ("RMSG ", format!(" {mark} {}\r\n", payload.len())),
+            bytes => ("HMSG ", format!(" {mark} {bytes} {}\r\n", bytes + payload.len())),
+        };
+        let separator: &[u8] = if reply.is_empty() { b" |" } else { b" + " };
+        let line = [verb.as_bytes(), to.account, b" ", to.subject, separator, reply, sizes.as_bytes()];
+        self.send_to_router(conns, &[&line.concat(), headers, payload, b"\r\n"].concat());
     }
 
     /// Responds to rejected API requests, and throttles the accounts whose requests accumulate.
@@ -191,12 +212,23 @@ impl RouterLink {
         for record in decode_messages(records) {
             if record.is_probe {
                 if let Some(address) = address_of(accounts, record.account, record.subject, None) {
-                    self.send_to_router(conns, &Control::Probe { id: record.watch, address }.encode());
+                    self.send_to_router(
+                        conns,
+                        &Control::Probe { id: record.watch, address, was_gone: !record.payload.is_empty() }.encode(),
+                    );
                 }
                 continue;
             }
             if record.account == OUTCOME_ACCOUNT {
                 self.api.on_outcome(&record, conns.events());
+                continue;
+            }
+            if record.account == FORWARD_ACCOUNT {
+                let OutgoingMessage { subject, reply, headers, payload, watch, .. } = record;
+                if let Some(group) = self.suspended.map(|key| key.with_number(group_of(watch))) {
+                    let pull = Record { tag: 0, subject, reply, headers, payload };
+                    self.forward(conns, accounts, watch as u32, &pull, Mark::For(group));
+                }
                 continue;
             }
             if record.account == REPORT_ACCOUNT {
@@ -302,6 +334,9 @@ impl RouterLink {
             Some(Control::Gone { id, subject }) => {
                 self.notify_stream(group_of(id), INBOX_GONE, subject, &id.to_le_bytes())
             }
+            Some(Control::Present { id, subject }) => {
+                self.notify_stream(group_of(id), INBOX_GONE, subject, &[&id.to_le_bytes()[..], &[1]].concat())
+            }
             Some(Control::Interest { id, interested }) => {
                 if self.watches.contains_key(&id) {
                     self.report_interest(conns, id, interested);
@@ -320,10 +355,6 @@ impl RouterLink {
 
     fn report_interest(&mut self, conns: &mut Connections, id: u64, interested: bool) {
         if id & CONTROL_PLANE_WATCH != 0 {
-            if !interested {
-                // A node may have failed. The requests that follow must wait for its successor.
-                self.api.parking.end_leases();
-            }
             return conns.emit(Event::InterestChanged { watch: id, interested });
         }
         self.notify_stream(group_of(id), INTEREST, b"", &[&id.to_le_bytes()[..], &[interested.into()]].concat());

@@ -3,9 +3,8 @@
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
 //! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
 
-pub(crate) mod api_claims;
 pub mod api_gate;
-mod api_parking;
+pub(crate) mod api_interest;
 pub mod api_subject;
 pub(crate) mod control;
 mod jetstream_side;

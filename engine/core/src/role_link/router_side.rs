@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::accounts::Accounts;
 use crate::connections::{Connections, BLOCKED_BYTES, LINK_PENDING_MAX};
 use crate::protocol::{ConnKind, GatewayReply, Message};
-use crate::role_link::api_claims::Recipients;
 use crate::role_link::control::{group_of, Address, Control};
 use crate::role_link::watches::{Destination, Key, Watch, Watches};
 use crate::settings::Settings;
@@ -66,8 +65,6 @@ pub(crate) struct JetStreamLink {
     throttled: Throttled,
     /// A throttle has been lifted since the last `take_released`.
     released: bool,
-    /// Those of the API request that is being dispatched.
-    api_recipients: Recipients,
 }
 
 impl JetStreamLink {
@@ -76,12 +73,9 @@ impl JetStreamLink {
         self.slot
     }
 
-    pub(crate) fn api_recipients(&self) -> Recipients {
-        self.api_recipients
-    }
-
-    pub(crate) fn set_api_recipients(&mut self, recipients: Recipients) {
-        self.api_recipients = recipients;
+    /// Lets throttled publishers resume, because messages have stopped waiting for a leader.
+    pub(crate) fn release_publishers_if(&mut self, has_room: bool) {
+        self.released |= has_room;
     }
 
     pub(crate) fn record_backlog(&mut self, link: u32) {
@@ -159,9 +153,13 @@ impl JetStreamLink {
             Some(Control::Sequence { id }) => self.next_delivery = id,
             Some(Control::Watch { id, address }) => watches.insert(Key::Deliver(id), watch(address, None, None)),
             Some(Control::Unwatch { id }) => drop(watches.remove(&Key::Deliver(id))),
-            Some(Control::Probe { id, address }) => {
+            Some(Control::Probe { id, address, was_gone }) => {
                 let key = Key::Inbox(id, address.subject.into());
-                let before = watches.get(&key).and_then(|watch| watch.interested);
+                let before = if was_gone {
+                    Some(false)
+                } else {
+                    watches.get(&key).and_then(|watch| watch.interested.map(|_| true))
+                };
                 watches.insert(key, watch(address, before, Some(now_ns + PROBE_NS)));
             }
             Some(Control::Drain { address }) => return Some(address),
@@ -275,13 +273,16 @@ impl JetStreamLink {
         self.watches.record_check(key, destination, interested);
         // A request can cross a gateway before the interest in its inbox does: wait for the next probe.
         let is_early = watch.interested.is_none() && GatewayReply::parse(&watch.subject).is_some();
+        let was_gone = watch.interested == Some(false);
         match *key {
             Key::Deliver(id) if watch.interested != Some(interested) => {
                 self.send_to_jetstream(conns, Control::Interest { id, interested });
             }
-            Key::Inbox(id, _) if !interested && !is_early => {
-                self.watches.remove(key);
+            Key::Inbox(id, _) if !interested && !is_early && !was_gone => {
                 self.send_to_jetstream(conns, Control::Gone { id, subject: &watch.subject });
+            }
+            Key::Inbox(id, _) if interested && was_gone => {
+                self.send_to_jetstream(conns, Control::Present { id, subject: &watch.subject });
             }
             _ => {}
         }

@@ -36,7 +36,8 @@ pub const PACKET_RESERVE_BYTES: usize = 16 << 20;
 pub const UNDELIVERED: u32 = 5;
 /// Interest in a watched subject changed. The payload is the watch ID followed by 1 or 0.
 pub const INTEREST: u32 = 6;
-/// A pull request's inbox has no interest. The subject is the inbox and the payload is the watch ID.
+/// A pull request's inbox has no interest. The subject is the inbox and the payload is the watch ID. A 1 follows
+/// if the interest has returned.
 pub const INBOX_GONE: u32 = 9;
 /// Pause (payload 1) or resume (payload 0) the stream's deliveries.
 pub const PAUSE: u32 = 10;

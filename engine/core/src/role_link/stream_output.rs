@@ -18,9 +18,20 @@ const SIZES_RESERVE_BYTES: usize = 24;
 /// Flag in the account field that marks an interest probe instead of a message.
 const PROBE_FLAG: u32 = 1 << 31;
 
-/// Asks the router to report if `subject` has no interest or loses it soon. The report carries `watch`.
-pub fn push_probe(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8]) {
-    MessageWriter::begin(out, account | PROBE_FLAG, watch).subject(|out| out.extend_from_slice(subject));
+/// In place of an account: the message is for the next leader of a group. Its `watch` is the group and the account.
+pub(super) const FORWARD_ACCOUNT: u32 = PROBE_FLAG - 3;
+
+/// Starts a message that the router takes to the next leader of a group whose claims are suspended.
+pub fn begin_forward(out: &mut Vec<u8>, account: u32, group: u32) -> MessageWriter<'_> {
+    MessageWriter::begin(out, FORWARD_ACCOUNT, u64::from(group) << 32 | u64::from(account))
+}
+
+/// Asks the router to report if `subject` has no interest or loses it soon, or gains it if it `was_gone`. The report carries
+/// `watch`.
+pub fn push_probe(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8], was_gone: bool) {
+    let mut probe = MessageWriter::begin(out, account | PROBE_FLAG, watch);
+    probe.subject(|out| out.extend_from_slice(subject));
+    probe.payload(|out| out.extend(was_gone.then_some(1)));
 }
 
 /// Writes one message and finalizes it on drop. Write the parts in order: subject, reply, headers, payload. Omitted
@@ -258,7 +269,7 @@ mod tests {
     #[test]
     fn probe_has_only_subject() {
         let mut out = Vec::new();
-        push_probe(&mut out, 7, 1 << 40, b"x");
+        push_probe(&mut out, 7, 1 << 40, b"x", false);
         let message = decode_messages(&out).next().unwrap();
         assert_eq!((message.account, message.watch, message.is_probe), (7, 1 << 40, true));
         assert_eq!((message.subject, message.body), (&b"x"[..], &b""[..]));

@@ -11,7 +11,7 @@ use crate::subjects::subject;
 pub(crate) enum Key {
     /// A deliver subject, watched until it is unwatched.
     Deliver(u64),
-    /// The inbox of a pull request, watched until it is gone or the probe expires.
+    /// The inbox of a pull request, watched until the probe expires.
     Inbox(u64, Box<[u8]>),
 }
 

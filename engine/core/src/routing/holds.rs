@@ -1,9 +1,9 @@
-//! The consumer destinations that this router holds back because a link to another server is blocked (ADR-0045).
+//! The consumer destinations that this router holds back because a client or a link to another server is blocked (ADR-0045).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::hash::Rng;
-use crate::connections::{BlockedDelivery, Connections, BLOCKED_BYTES};
+use crate::connections::{blocked_bytes, BlockedDelivery, Connections};
 use crate::protocol::hold::{DestinationHash, HoldMessage, HOLD_LEASE_NS};
 use crate::subjects::subject;
 
@@ -134,7 +134,8 @@ impl Holds {
     /// Ends the holds of links that have drained or closed, and renews the others when that is due.
     pub(crate) fn tick(&mut self, conns: &Connections, now_ns: u64) {
         let before = self.links.len();
-        self.links.retain(|&link| conns.has_backlog_above(link, BLOCKED_BYTES / 2));
+        let limit_of = |link| conns.get(link).map_or(0, |conn| blocked_bytes(conn, conns.settings()));
+        self.links.retain(|&link| conns.has_backlog_above(link, limit_of(link) / 2));
         if self.links.len() < before {
             self.by_key.retain(|key, hold| {
                 let is_needed = self.links.contains(&key.delivery.link);

@@ -11,8 +11,8 @@ mod restricted_reads;
 mod service_requests;
 
 pub(crate) use consumer_delivery::{ack_subject, ConsumerDelivery};
-pub(crate) use dispatcher::Dispatcher;
-pub(crate) use matcher::Matcher;
+pub(crate) use dispatcher::{CopyMarks, Dispatcher, FanOut};
+pub(crate) use matcher::{add_peer, Matcher};
 pub(crate) use message_trace::MessageTrace;
 pub(crate) use publish_batch::BatchPublisher;
 pub(crate) use restricted_reads::{Deferred, ReadCheck, RestrictedReads};

@@ -199,8 +199,7 @@ fn batch_budget(
     publisher: &Conn,
     matched: &MatchResult,
 ) -> Option<BatchBudget> {
-    if !(matched.distinct_conns && matched.queues.is_empty() && matched.peers.is_empty() && matched.services.is_empty())
-    {
+    if !matched.distinct_conns || matched.has_indirect_receivers() {
         return None;
     }
     let flush_threshold = YIELD_BYTES.min(conns.settings().pending_max / 2);

@@ -1,5 +1,6 @@
 //! Subjects and queue groups that the router treats specially: internal traffic and the JetStream API.
 
+use crate::protocol::claim::is_claim_name;
 use crate::protocol::ConnKind;
 use crate::protocol::Message;
 
@@ -10,8 +11,8 @@ pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 /// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
-/// Listed as a queue group of an API request that no other jetstream_node receives.
-pub(crate) const SOLE_RECIPIENT: &[u8] = b"$NF.SOLE";
+/// A router of release 1.0 lists this as a queue group of an API request that no other jetstream_node receives.
+const SOLE_RECIPIENT: &[u8] = b"$NF.SOLE";
 /// Ack payload with which a router returns a delivery that its subscriber may not read.
 pub const WITHHELD: &[u8] = b"-WITHHELD";
 /// Ack payload that has a consumer deliver all its pending messages again, in order. The confirmation has the last
@@ -119,13 +120,18 @@ pub(crate) fn is_jetstream_subscription(subject: &[u8]) -> bool {
 
 /// Whether routers give this queue name a meaning of their own, so that no subscriber may use it.
 pub(crate) fn is_router_queue(name: &[u8]) -> bool {
-    name == THROTTLE_QUEUE || name == SOLE_RECIPIENT
+    name == THROTTLE_QUEUE || name == SOLE_RECIPIENT || is_claim_name(name)
 }
 
 /// Returns true if the reply subject marks a consumer delivery. Clients may not use such reply subjects.
 #[inline]
 pub(crate) fn is_delivery(reply: &[u8]) -> bool {
     reply.starts_with(ACK_PREFIX)
+}
+
+/// Whether a subject is that of an ack or a flow control response.
+pub(crate) fn is_consumer_feedback(subject: &[u8]) -> bool {
+    subject.starts_with(ACK_PREFIX) || subject.starts_with(FLOW_CONTROL_PREFIX)
 }
 
 #[inline]

@@ -1,6 +1,7 @@
 //! Integration tests of the core's public API. They share one binary because linking one per file takes longer than
 //! running them.
 
+mod claims;
 mod explain;
 mod gateways;
 mod holds;

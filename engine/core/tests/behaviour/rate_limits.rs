@@ -14,7 +14,7 @@ const REPORTS: &[u8] = b"reports";
 const OBSERVER: u32 = 1;
 
 fn limit(key: &str, messages_per_s: u64, bytes_per_s: u64) -> RateLimit {
-    RateLimit { key: key.as_bytes().into(), messages_per_s, bytes_per_s }
+    RateLimit { key: key.as_bytes().into(), messages_per_s, bytes_per_s, refuses: false }
 }
 
 fn admission(cid: u64, limits: &[RateLimit]) -> Admission {

@@ -60,7 +60,7 @@ impl EventLoop {
         let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         io.phase = Phase::Draining;
         io.read_paused = false;
-        io.partial = Vec::new();
+        (io.partial, io.delayed) = (Vec::new(), None);
         shutdown_write(io.raw_fd());
         let watched = if io.deregistered {
             self.poll.add_for_hangup(io.raw_fd(), u64::from(slot))
@@ -87,7 +87,9 @@ impl EventLoop {
     /// continuously.
     pub(super) fn check_hangup(&mut self, slot: u32) {
         let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        let has_input = !io.partial.is_empty() || io.layers.as_ref().is_some_and(|layers| layers.has_backlog());
+        let has_input = !io.partial.is_empty()
+            || io.delayed.is_some()
+            || io.layers.as_ref().is_some_and(|layers| layers.has_backlog());
         let peeked = io.peek();
         io.was_reset |= peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
         match peeked {

@@ -83,6 +83,8 @@ pub struct EventLoop {
     backpressure: Backpressure,
     /// Throttled publishers by slot, with the end of their pause.
     throttled: BTreeMap<u32, u64>,
+    /// The time, slot and client ID of the next read-ahead of each connection that a rate limit delays.
+    delayed: std::collections::VecDeque<(u64, u32, u64)>,
     /// Busy connections waiting for a time slice.
     busy: Vec<u64>,
     timers: BinaryHeap<Reverse<(u64, u32, u64)>>,
@@ -118,6 +120,7 @@ impl EventLoop {
             scheduler: ReadScheduler::default(),
             backpressure: Backpressure::default(),
             throttled: BTreeMap::new(),
+            delayed: Default::default(),
             busy: Vec::new(),
             timers: BinaryHeap::new(),
             streams: None,
@@ -243,7 +246,11 @@ impl EventLoop {
     fn due_ns(&self) -> Option<u64> {
         let own = self.timers.peek().map(|Reverse((due, _, _))| *due);
         let jobs = (!self.offload.may_sleep()).then_some(self.now_ns);
-        [own, jobs, self.engine.next_due_ns(), self.accept_paused_until, self.report_due].into_iter().flatten().min()
+        let delayed = self.delayed.front().map(|(due, _, _)| *due);
+        [own, jobs, delayed, self.engine.next_due_ns(), self.accept_paused_until, self.report_due]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn sleep_ns(&self) -> Option<u64> {
@@ -354,6 +361,7 @@ impl EventLoop {
         }
         self.update_poll_interest(slot);
         self.process_buffered(slot);
+        self.process_delayed(slot);
         let Some(io) = self.socket(slot).filter(|io| !io.read_paused) else { return };
         if let Some(disconnect) = io.disconnect.take() {
             self.disconnect(slot, *disconnect);

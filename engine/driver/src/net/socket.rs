@@ -48,6 +48,19 @@ pub(crate) struct Socket {
     pub was_reset: bool,
     /// A layer has ended the connection, which takes effect after the input that a rate limit delays.
     pub disconnect: Option<Box<Disconnect>>,
+    /// Input that was read to find its pings while a rate limit delays it. `partial` is empty meanwhile.
+    pub delayed: Option<Box<DelayedInput>>,
+    /// The connection is listed in `EventLoop::delayed`.
+    pub is_read_ahead_queued: bool,
+}
+
+/// Decoded input, of which the part before `start` has been processed.
+#[derive(Default)]
+pub(crate) struct DelayedInput {
+    pub bytes: Vec<u8>,
+    pub start: usize,
+    /// So much of the rest was too short for its first frame.
+    pub carried: usize,
 }
 
 impl Socket {
@@ -70,6 +83,8 @@ impl Socket {
             deregistered: false,
             was_reset: false,
             disconnect: None,
+            delayed: None,
+            is_read_ahead_queued: false,
         }
     }
 

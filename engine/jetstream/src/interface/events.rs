@@ -19,6 +19,8 @@ pub enum StreamEvent {
     /// This node's role in a group, the leader or the term has changed. `leader` is 0 if it is unknown. A new leader
     /// reports its role only after it has applied all earlier committed entries.
     RoleChanged { group: u32, role: RoleName, leader: u32, term: u64 },
+    /// This node has begun to transfer its leadership, and awaits `CompleteTransfer`; or it has given up and leads on.
+    TransferChanged { group: u32, is_active: bool },
     /// A membership change has completed. Only the leader reports it.
     MembershipChanged { group: u32, change_id: u64, nodes: Vec<u32> },
     /// Something has happened in a stream or one of its consumers.

@@ -56,10 +56,17 @@ pub enum Operation {
         change_id: u64,
         nodes: Vec<u32>,
     },
-    /// Transfers leadership to `node`, or to the most up-to-date follower if it is 0.
+    /// Starts to transfer leadership to `node`, or to the most up-to-date follower if it is 0. `TransferChanged` follows if
+    /// there is such a follower.
     TransferLeadership {
         group: u32,
         node: u32,
+    },
+    /// Continues a transfer after the group's input has stopped. With `forwards_pulls`, the group's claims are suspended,
+    /// and its open pull requests go to the next leader.
+    CompleteTransfer {
+        group: u32,
+        forwards_pulls: bool,
     },
     /// Confirms with a quorum that this node still leads the group. A partitioned node can consider itself the leader after
     /// the others have elected a new one.

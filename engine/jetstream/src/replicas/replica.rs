@@ -155,7 +155,7 @@ impl Replica {
         Some(Sealed::Queued)
     }
 
-    pub(super) fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 

@@ -1,32 +1,46 @@
-//! Leadership transfer. A stream is quiesced first, so that its deliveries reach the log and outstanding acks arrive.
-//! The next leader then does not redeliver messages that clients are processing.
+//! Leadership transfer (ADR-0059). A leader stops delivering, lets the control plane stop its input, and answers what it
+//! has accepted. Only then does Raft hand the group over.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use natsfleet_streams::raft::{PeerId, RaftStatus, Role};
 
 use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::interface::StreamEvent;
 use crate::replicas::table::Replicas;
 use crate::storage::wal::Raft;
 
-/// How long a stream is quiesced before the transfer. Clients usually ack within this time.
-const QUIESCE_NS: u64 = 100_000_000;
-/// How long Raft attempts the transfer.
-const TRANSFER_TIMEOUT_NS: u64 = 1_000_000_000;
+/// How long a transfer waits for the control plane, whose own waits are shorter.
+const PREPARE_TIMEOUT_NS: u64 = 2_000_000_000;
+/// How long it waits for the accepted entries to be applied, and then how long Raft attempts the transfer.
+const STEP_TIMEOUT_NS: u64 = 1_000_000_000;
+const POLL_NS: u64 = 1_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The control plane stops the group's input.
+    Preparing,
+    /// The leader applies its log up to this index, which is known once no entry is queued.
+    Settling(Option<u64>),
+    Started,
+}
 
 /// A leadership transfer in progress.
 #[derive(Debug, Clone, Copy)]
 struct LeaderTransfer {
     node: u32,
-    /// When the transfer starts or, once started, times out.
-    due_ns: u64,
-    is_started: bool,
+    phase: Phase,
+    /// When the phase ends at the latest.
+    until_ns: u64,
 }
 
 /// The transfers in progress, at most one per group.
 pub(crate) struct LeaderTransfers {
     transfers: BTreeMap<u32, LeaderTransfer>,
     clock: Clock,
+    events: Arc<EventQueue>,
 }
 
 fn pick_transferee(raft: &Raft, group: u32, node: u32, now_ns: u64) -> Option<PeerId> {
@@ -41,45 +55,84 @@ fn pick_transferee(raft: &Raft, group: u32, node: u32, now_ns: u64) -> Option<Pe
 }
 
 impl LeaderTransfers {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self { transfers: BTreeMap::new(), clock }
+    pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self { transfers: BTreeMap::new(), clock, events }
     }
 
     pub(crate) fn is_transferring(&self, group: u32) -> bool {
         self.transfers.contains_key(&group)
     }
 
-    /// Transfers leadership to `node`, or to the most up-to-date follower if it is 0. A repeated call skips the quiesce
-    /// delay.
+    /// Starts to transfer leadership to `node`, or to the most up-to-date follower if it is 0.
     pub(crate) fn start(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, node: u32) {
         let now_ns = self.clock.elapsed_ns();
+        if let Some(transfer) = self.transfers.get_mut(&group) {
+            transfer.node = if node == 0 { transfer.node } else { node };
+            return;
+        }
         if raft.role(group) != Some(Role::Leader) || pick_transferee(raft, group, node, now_ns).is_none() {
             return;
         }
-        let is_stream = replicas.update(group, |stream, effects| stream.set_transferring(true, effects)).is_some();
-        let due_ns = if is_stream && !self.is_transferring(group) { now_ns + QUIESCE_NS } else { now_ns };
-        self.transfers.insert(group, LeaderTransfer { node, due_ns, is_started: false });
+        replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
+        self.transfers
+            .insert(group, LeaderTransfer { node, phase: Phase::Preparing, until_ns: now_ns + PREPARE_TIMEOUT_NS });
+        self.events.push([StreamEvent::TransferChanged { group, is_active: true }]);
+    }
+
+    /// Continues a transfer whose input the control plane has stopped.
+    pub(crate) fn proceed(&mut self, replicas: &mut Replicas, group: u32, forwards_pulls: bool) {
+        let Some(transfer) = self.transfers.get_mut(&group).filter(|each| each.phase == Phase::Preparing) else {
+            return;
+        };
+        (transfer.phase, transfer.until_ns) = (Phase::Settling(None), self.clock.elapsed_ns() + STEP_TIMEOUT_NS);
+        replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls));
+    }
+
+    /// Forgets the transfer of a group that this node no longer leads.
+    pub(crate) fn on_stepped_down(&mut self, group: u32) {
+        self.transfers.remove(&group);
     }
 
     /// Returns when `advance` next has work.
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        self.transfers.values().map(|transfer| transfer.due_ns).min()
+        let due_ns = |transfer: &LeaderTransfer| match transfer.phase {
+            Phase::Settling(_) => self.clock.elapsed_ns() + POLL_NS,
+            Phase::Preparing | Phase::Started => transfer.until_ns,
+        };
+        self.transfers.values().map(due_ns).min()
     }
 
-    /// Starts the transfers of quiesced groups and resumes the groups whose transfer timed out.
+    /// Hands over the groups that have settled, and resumes those whose transfer has failed.
     pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, now_ns: u64) {
-        let due: Vec<(u32, LeaderTransfer)> =
-            self.transfers.iter().map(|(group, transfer)| (*group, *transfer)).collect();
-        for (group, transfer) in due.into_iter().filter(|(_, transfer)| transfer.due_ns <= now_ns) {
-            let transferee = pick_transferee(raft, group, transfer.node, now_ns).filter(|_| !transfer.is_started);
-            // This fails if the node is no longer the leader.
-            if transferee.is_some_and(|transferee| raft.transfer_leadership(group, transferee, now_ns).is_ok()) {
-                let started = LeaderTransfer { due_ns: now_ns + TRANSFER_TIMEOUT_NS, is_started: true, ..transfer };
-                self.transfers.insert(group, started);
-                continue;
+        self.transfers.retain(|&group, transfer| {
+            if now_ns < transfer.until_ns && !transfer.has_settled(raft, replicas, group, now_ns) {
+                return true;
             }
-            self.transfers.remove(&group);
+            if transfer.phase != Phase::Started && hand_over(raft, group, transfer.node, now_ns) {
+                (transfer.phase, transfer.until_ns) = (Phase::Started, now_ns + STEP_TIMEOUT_NS);
+                return true;
+            }
             replicas.update(group, |stream, effects| stream.set_transferring(false, effects));
-        }
+            self.events.push([StreamEvent::TransferChanged { group, is_active: false }]);
+            false
+        });
     }
+}
+
+impl LeaderTransfer {
+    /// Returns whether the leader has answered all that it accepted before its input stopped.
+    fn has_settled(&mut self, raft: &Raft, replicas: &Replicas, group: u32, now_ns: u64) -> bool {
+        let Phase::Settling(last) = &mut self.phase else { return false };
+        let Some(status) = raft.status(group, now_ns) else { return true };
+        let has_queued = replicas.get(group).is_some_and(|replica| replica.has_queued());
+        *last = last.or((!has_queued).then_some(status.last));
+        last.is_some_and(|last| status.applied >= last) && !replicas.is_busy(group)
+    }
+}
+
+/// Returns false if Raft cannot transfer the leadership.
+fn hand_over(raft: &mut Raft, group: u32, node: u32, now_ns: u64) -> bool {
+    raft.release_leaving_leader(group, now_ns)
+        || pick_transferee(raft, group, node, now_ns)
+            .is_some_and(|to| raft.transfer_leadership(group, to, now_ns).is_ok())
 }

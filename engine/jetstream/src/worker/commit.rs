@@ -129,10 +129,7 @@ impl StreamWorker {
             }
         }
         self.replicas.take_caught_up().into_iter().for_each(|group| self.lead_if_caught_up(group));
-        // Stepping down ends the suspension.
-        for group in ready.leaving.drain(..) {
-            self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
-        }
+        ready.leaving.drain(..).for_each(|group| self.transfers.start(&self.raft, &mut self.replicas, group, 0));
         for (_, request_id, index) in ready.reads.drain(..) {
             self.events
                 .respond(request_id, index.map(|_| Reply::Operation(OperationReply::Done(()))).ok_or_else(unavailable));
@@ -207,6 +204,9 @@ impl StreamWorker {
         let _step = Activity::RoleChange.enter_for(group);
         let role = if role == Role::Leader && self.must_wait_to_lead(group) { Role::Follower(None) } else { role };
         let is_leader = role == Role::Leader;
+        if !is_leader {
+            self.transfers.on_stepped_down(group);
+        }
         if group == META {
             if !is_leader {
                 let request_ids = self.meta.take_pending_requests();

@@ -138,6 +138,7 @@ impl StreamWorker {
         let settings = RaftConfig {
             sync_interval_ns: node.sync_interval.as_nanos() as u64,
             segment_bytes: wal_size.segment_bytes,
+            holds_leaving_leaders: true,
             ..RaftConfig::new(node.number, seed)
         };
         let opened = MultiRaft::open(files, settings, 0);
@@ -170,7 +171,7 @@ impl StreamWorker {
             repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
             snapshots: SnapshotTransfers::new(dirs.clone(), Arc::clone(&exchange), clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
-            transfers: LeaderTransfers::new(clock),
+            transfers: LeaderTransfers::new(clock, Arc::clone(&events)),
             space: DiskSpace::new(clock, Arc::clone(&events)),
             stall_timer: StallTimer::new(clock),
             checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
@@ -421,7 +422,7 @@ impl StreamWorker {
         }
         let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
         let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
-        if !has_space && !lacks_quorum && !self.transfers.is_transferring(group) {
+        if !has_space && !lacks_quorum {
             self.transfers.start(&self.raft, &mut self.replicas, group, 0);
         }
         fault

@@ -134,6 +134,9 @@ impl StreamWorker {
             Operation::TransferLeadership { group, node } => {
                 self.transfers.start(&self.raft, &mut self.replicas, group, node)
             }
+            Operation::CompleteTransfer { group, forwards_pulls } => {
+                self.transfers.proceed(&mut self.replicas, group, forwards_pulls)
+            }
             Operation::ConfirmLeadership { group } => {
                 // On success, a later `Ready` carries the response.
                 return self.raft.read_index(group, request_id, now_ns).map(|()| None).map_err(|_| unavailable());

@@ -72,9 +72,9 @@ impl Effects {
         builder.payload(|out| out.extend_from_slice(payload));
     }
 
-    /// Checks for interest in `subject`. The watch ID is reported back if there is none.
-    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8]) {
-        push_probe(&mut self.outgoing, address.account, address.watch, subject);
+    /// Checks for interest in `subject`. The watch ID is reported back if there is none, or if it `was_gone` and returns.
+    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8], was_gone: bool) {
+        push_probe(&mut self.outgoing, address.account, address.watch, subject, was_gone);
     }
 
     /// Starts a message. Write its parts in order: subject, reply, headers, payload. Omitted parts are empty.

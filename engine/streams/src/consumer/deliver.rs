@@ -102,6 +102,7 @@ impl Consumer {
                 return false;
             }
         };
+        let seq = if is_redelivery { seq } else { self.replaced_before(seq).unwrap_or(seq) };
         if let Some(retry_ns) = self.leader.pacing.await_disk(seq, ctx.store, ctx.now_ns) {
             self.leader.wake_ns = retry_ns;
             return false;
@@ -113,6 +114,15 @@ impl Consumer {
             true => self.deliver_push(seq, is_redelivery, ctx),
             false => self.deliver_pull(seq, is_redelivery, ctx),
         }
+    }
+
+    /// Returns the first message of a watcher's listing that has been replaced, if it comes before `next`.
+    #[inline]
+    fn replaced_before(&mut self, next: u64) -> Option<u64> {
+        while self.leader.replaced.first().is_some_and(|&seq| seq <= self.position.delivered.stream) {
+            self.leader.replaced.pop_first();
+        }
+        self.leader.replaced.first().copied().filter(|&seq| seq < next)
     }
 
     #[inline]
@@ -379,9 +389,12 @@ impl Consumer {
         (request, to, pin): (u32, &[u8], Option<&str>),
         ctx: &mut ConsumerContext<'_, B>,
     ) -> Option<usize> {
-        let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery));
-        let message = match ctx.store.message(seq) {
+        let is_replaced = !self.leader.replaced.is_empty() && self.leader.replaced.remove(&seq);
+        let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery && !is_replaced));
+        let found = if is_replaced { Ok(ctx.store.removed_message(seq)) } else { ctx.store.message(seq) };
+        let message = match found {
             Ok(Some(message)) => message,
+            Ok(None) if is_replaced => return None,
             Ok(None) => {
                 self.skip_message(seq, is_redelivery);
                 return None;
@@ -399,6 +412,9 @@ impl Consumer {
         let (config, now_ns) = (&self.config, ctx.now_ns);
         let due_ns = |deliveries| now_ns.saturating_add(config.ack_wait_for(deliveries));
         let (consumer_seq, attempts) = self.position.deliver((seq, message.time_ns), now_ns, due_ns);
+        if is_redelivery {
+            self.leader.stale_deliveries.on_redelivery(seq, attempts.into());
+        }
         if self.position.policy != AckPolicy::None {
             self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns(attempts));
         }

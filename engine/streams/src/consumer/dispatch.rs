@@ -88,9 +88,13 @@ impl Consumers {
         message: &InboundMessage<'_>,
         ctx: &mut ConsumerContext<'_, B>,
     ) {
-        let number = Reader(message.payload).u64().unwrap_or(0) as u32;
+        let mut rest = Reader(message.payload);
+        let number = rest.u64().unwrap_or(0) as u32;
         if let Some(consumer) = self.get_mut(number) {
-            consumer.handle_inbox_gone(message.subject, ctx.now_ns);
+            match rest.u8() {
+                Some(1) => consumer.leader.waiting.restore(message.subject, ctx.now_ns),
+                _ => consumer.handle_inbox_gone(message.subject, ctx.now_ns),
+            }
             self.wake(number);
         }
     }

@@ -64,7 +64,9 @@ impl Consumer {
             }
             AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
         }
-        self.release_key(record.seq);
+        if !self.leader.stale_deliveries.keeps_key(record.seq, time_ns) {
+            self.release_key(record.seq);
+        }
         removed
     }
 
@@ -172,7 +174,14 @@ impl Consumer {
             return;
         }
         self.leader.active_ns = ctx.now_ns;
-        match AckKind::parse(message.payload) {
+        let kind = AckKind::parse(message.payload);
+        let ack_wait_ns = self.config.ack_wait_for(1);
+        if kind != AckKind::InProgress
+            && self.leader.stale_deliveries.on_answer(ack.seq, ack.deliveries, ack_wait_ns, ctx.now_ns)
+        {
+            self.release_key(ack.seq);
+        }
+        match kind {
             AckKind::Next(body) if self.is_for_lost_message(ack) => self.handle_pull(body, message, ctx),
             kind if kind != AckKind::Requeue && self.is_for_lost_message(ack) => confirm_ack(message.reply, ctx),
             AckKind::Ack => {
@@ -343,11 +352,9 @@ impl Consumer {
         self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
     }
 
-    /// Drops the pull requests whose client has unsubscribed from this inbox.
+    /// Sets aside the pull requests whose client has unsubscribed from this inbox, or has lost its connection.
     pub(crate) fn handle_inbox_gone(&mut self, inbox: &[u8], now_ns: i64) {
-        let before = self.leader.waiting.list.len();
-        self.leader.waiting.list.retain(|request| *request.inbox != *inbox);
-        if self.leader.waiting.list.len() < before {
+        if self.leader.waiting.set_aside(inbox, now_ns) {
             self.leader.active_ns = now_ns;
         }
     }
@@ -408,7 +415,7 @@ impl Consumer {
 
     /// Ends all requests with a status.
     pub(crate) fn cancel_requests(&mut self, status: &str, account: u32, out: &mut Effects) {
-        for request in self.leader.waiting.list.drain(..) {
+        for request in self.leader.waiting.take_all() {
             status::send(out, account, &request.inbox, status, None);
         }
     }

@@ -61,6 +61,20 @@ impl Consumer {
         }
     }
 
+    /// Notes that a worker may still have a message whose timer has expired, unless that was the delay of its NAK.
+    #[inline]
+    pub(super) fn note_timeout(&mut self, seq: u64, now_ns: i64) {
+        let entry = self.is_ordered().then(|| self.position.pending.get(seq)).flatten();
+        if let Some(entry) = entry.filter(|entry| entry.delay_ns == 0) {
+            self.leader.stale_deliveries.on_timeout(
+                seq,
+                entry.deliveries().into(),
+                self.config.ack_wait_for(1),
+                now_ns,
+            );
+        }
+    }
+
     /// Frees the keys of the pending messages before `first`, which a purge is about to drop.
     pub(super) fn release_keys_before(&mut self, first: u64) {
         if let Some(search) = &mut self.leader.key_search {

@@ -28,6 +28,7 @@ mod pull;
 mod push;
 mod recent;
 mod registry;
+mod stale_deliveries;
 mod stall;
 mod start;
 mod state;
@@ -82,6 +83,8 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
 
 /// Maximum length of a `DeliveryRun`.
 const RUN_MAX: u32 = 1 << 20;
+/// A watcher's listing omits further messages that are replaced before their delivery.
+const REPLACED_MAX: usize = 65_536;
 
 /// Consecutive deliveries not yet proposed to the Raft log.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +104,9 @@ impl DeliveryRun {
 /// Consumer state that is not replicated.
 #[derive(Debug, Default)]
 struct LeaderState {
+    stale_deliveries: stale_deliveries::StaleDeliveries,
+    /// For a watcher: the messages of its initial listing that later ones have replaced before their delivery.
+    replaced: std::collections::BTreeSet<u64>,
     /// Sequences to redeliver before any new message.
     redeliveries: VecDeque<u64>,
     /// Cached count of undelivered messages, computed on demand. A follower drops it when it applies a delivery.
@@ -360,6 +366,19 @@ impl Consumer {
         Some((entry.consumer_seq, entry.deliveries()))
     }
 
+    /// Notes, before `on_removed`, that a message gives way to a later one on its subject.
+    ///
+    /// A client that lists keys stops after as many messages as were pending at first. It would miss the key if the
+    /// updates of other keys came before its new message, so it still gets the old one.
+    #[inline]
+    pub(crate) fn on_replaced(&mut self, seq: u64) {
+        let is_watcher = self.config.flow_control && self.position.policy == AckPolicy::None;
+        let is_listed = self.config.deliver_policy == DeliverPolicy::LastPerSubject && seq <= self.replay_to;
+        if is_watcher && is_listed && self.position.is_undelivered(seq) && self.leader.replaced.len() < REPLACED_MAX {
+            self.leader.replaced.insert(seq);
+        }
+    }
+
     /// Handles a purge of all messages before `first`.
     pub(crate) fn on_purged(&mut self, first: u64) {
         self.leader.lost_pending |= self.position.pending.first().is_some_and(|entry| entry.seq < first);
@@ -373,6 +392,7 @@ impl Consumer {
         self.position.reset(stream);
         self.leader.runs.clear();
         self.leader.key_search = None;
+        (self.leader.stale_deliveries, self.leader.replaced) = Default::default();
         (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();
         (self.leader.sweep, self.leader.is_expiring) = (None, false);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use natsfleet_core::subjects::permissions::ReadScope;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::status::Remaining;
@@ -22,8 +22,12 @@ const WATCH_DELAY_NS: i64 = 20_000_000;
 /// The watch is renewed at this interval, before it expires in the router.
 pub(super) const WATCH_RENEW_NS: i64 = 5_000_000_000;
 
+/// A request outlives the interest in its inbox by this long, and a consumer keeps this many such requests.
+const ABSENCE_NS: i64 = 30_000_000_000;
+const ABSENT_MAX: usize = 512;
+
 /// The JSON body of a pull request. Unknown fields are ignored.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 struct PullOptions {
     batch: i64,
@@ -118,6 +122,27 @@ impl PullRequest {
         self.no_wait && (self.delivered > 0 || self.expires_ns == NEVER)
     }
 
+    /// Returns the body of a request for the rest of this one.
+    pub(super) fn remainder(&self, now_ns: i64) -> String {
+        if self.priority == u8::MAX {
+            return self.messages_left.to_string();
+        }
+        let expires = if self.expires_ns == NEVER { 0 } else { (self.expires_ns - now_ns).max(1) };
+        let options = PullOptions {
+            batch: self.messages_left,
+            expires,
+            max_bytes: self.bytes_left,
+            no_wait: self.no_wait,
+            idle_heartbeat: self.heartbeat_ns.min(expires / 2),
+            group: self.group.to_string(),
+            min_pending: self.min_pending as i64,
+            min_ack_pending: self.min_ack_pending as i64,
+            id: self.pin.to_string(),
+            priority: self.priority.into(),
+        };
+        serde_json::to_string(&options).unwrap_or_default()
+    }
+
     /// Returns the remaining messages and bytes.
     pub(super) fn remaining(&self) -> Remaining {
         (self.messages_left, self.bytes_left)
@@ -185,9 +210,57 @@ fn check_limits(options: &PullOptions, config: &ConsumerConfig) -> Result<(), St
 #[derive(Debug, Default)]
 pub(super) struct WaitQueue {
     pub(super) list: VecDeque<PullRequest>,
+    /// The requests whose inbox has no interest, oldest first. Their clients may be reconnecting.
+    absent: VecDeque<AbsentRequest>,
+}
+
+#[derive(Debug)]
+struct AbsentRequest {
+    request: PullRequest,
+    until_ns: i64,
 }
 
 impl WaitQueue {
+    /// Takes the requests of an inbox out of their turn until `restore`. Returns false if there are none.
+    pub(super) fn set_aside(&mut self, inbox: &[u8], now_ns: i64) -> bool {
+        let (gone, list): (VecDeque<_>, _) = self.list.drain(..).partition(|request| *request.inbox == *inbox);
+        self.list = list;
+        let has_any = !gone.is_empty();
+        for request in gone {
+            let until_ns = request.expires_ns.min(now_ns + ABSENCE_NS);
+            self.absent.push_back(AbsentRequest { request, until_ns });
+        }
+        self.absent.drain(..self.absent.len().saturating_sub(ABSENT_MAX));
+        has_any
+    }
+
+    /// Lets the requests of an inbox wait again, because its client is back.
+    pub(super) fn restore(&mut self, inbox: &[u8], now_ns: i64) {
+        let (back, absent): (VecDeque<_>, _) = self.absent.drain(..).partition(|each| *each.request.inbox == *inbox);
+        self.absent = absent;
+        self.list.extend(back.into_iter().filter(|each| each.until_ns > now_ns).map(|each| each.request));
+    }
+
+    /// Forgets the requests whose client has not come back, and calls `probe` for those whose watch must be renewed.
+    pub(super) fn tick_absent(&mut self, now_ns: i64, mut probe: impl FnMut(&[u8])) {
+        self.absent.retain(|each| each.until_ns > now_ns);
+        for each in self.absent.iter_mut().filter(|each| each.request.watch_due_ns <= now_ns) {
+            probe(&each.request.inbox);
+            each.request.watch_due_ns = now_ns + WATCH_RENEW_NS;
+        }
+    }
+
+    /// Returns when `tick_absent` next has work.
+    pub(super) fn absent_due_ns(&self) -> i64 {
+        self.absent.iter().map(|each| each.until_ns.min(each.request.watch_due_ns)).min().unwrap_or(NEVER)
+    }
+
+    /// Removes all requests, including those that are set aside.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = PullRequest> {
+        let Self { list, absent } = std::mem::take(self);
+        list.into_iter().chain(absent.into_iter().map(|each| each.request))
+    }
+
     /// Returns the index of the first request with the lowest priority number among those that are not held.
     pub(super) fn highest_priority(&self) -> Option<usize> {
         self.list
@@ -227,6 +300,16 @@ mod tests {
         let body = br#"{"batch":1,"expires":100000000,"idle_heartbeat":50000000}"#;
         let request = PullRequest::parse(body, b"i", &config, 7).unwrap();
         assert_eq!((request.expires_ns, request.heartbeat_due_ns), (100_000_007, 50_000_007));
+    }
+
+    #[test]
+    fn remainder_is_a_valid_request_for_the_rest() {
+        let config = ConsumerConfig::default();
+        let body = br#"{"batch":5,"max_bytes":900,"expires":1000000000,"idle_heartbeat":400000000}"#;
+        let request = PullRequest { messages_left: 2, ..PullRequest::parse(body, b"i", &config, 0).unwrap() };
+        let rest = PullRequest::parse(request.remainder(700_000_000).as_bytes(), b"i", &config, 0).unwrap();
+        assert_eq!((rest.remaining(), rest.expires_ns, rest.heartbeat_ns), ((2, 900), 300_000_000, 150_000_000));
+        assert_eq!(PullRequest::parse(b"3", b"i", &config, 0).unwrap().remainder(9), "3");
     }
 
     #[test]

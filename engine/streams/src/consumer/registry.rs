@@ -467,6 +467,11 @@ impl Consumers {
         self.iter_mut().for_each(|consumer| consumer.cancel_requests(status, account, out));
     }
 
+    /// Sends all pull requests to the next leader.
+    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, now_ns: i64, out: &mut Effects) {
+        self.iter_mut().for_each(|consumer| consumer.forward_requests(setup, now_ns, out));
+    }
+
     /// Estimates the bytes that `save` writes.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
         let passed_over =

@@ -79,7 +79,10 @@ impl Consumer {
             if !expired.is_empty() && !self.config.is_push() {
                 self.leader.active_ns = ctx.now_ns;
             }
-            expired.into_iter().for_each(|seq| self.requeue(seq, ctx.out));
+            for seq in expired {
+                self.note_timeout(seq, ctx.now_ns);
+                self.requeue(seq, ctx.out);
+            }
             let Some(next_seq) = visit.next_seq else { break };
             ctx.store.check_step(ctx.step)?;
             from = next_seq;

@@ -1,10 +1,13 @@
 //! Consumer timers: redelivery, heartbeats, pull expiry and inactivity.
 
+use natsfleet_core::role_link::stream_output::begin_forward;
+use natsfleet_core::subjects::permissions::ReadScope;
+
 use super::position::SequencePair;
 use super::pull::{PullRequest, NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
 use crate::api::AckPolicy;
-use crate::api::Address;
+use crate::api::{Address, Effects, StreamSetup};
 use crate::api::{Notification, NotificationKind};
 use crate::store::BlockStorage;
 
@@ -32,6 +35,8 @@ impl Consumer {
             heartbeat,
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
+            self.leader.waiting.absent_due_ns(),
+            self.leader.stale_deliveries.due_ns(),
             self.leader.holds.due_ns(),
             self.pin_due_ns(),
             self.idle_due_ns(),
@@ -77,6 +82,10 @@ impl Consumer {
         if self.leader.waiting.due_ns() <= now_ns {
             self.tick_requests(ctx);
         }
+        let watch = u64::from(ctx.setup.group) << 32 | u64::from(self.number);
+        let address = Address { account: ctx.setup.account, watch };
+        self.leader.waiting.tick_absent(now_ns, |inbox| ctx.out.probe_interest(address, inbox, true));
+        self.leader.stale_deliveries.expire(now_ns).into_iter().for_each(|seq| self.release_key(seq));
         if self.leader.push.bound && self.leader.push.heartbeat_due_ns <= now_ns {
             let (to, stalled) = (self.config.deliver_subject.as_bytes(), self.leader.push.outstanding_reply());
             status::send_heartbeat(ctx.out, ctx.setup.account, to, self.heartbeat_position(), stalled);
@@ -129,12 +138,35 @@ impl Consumer {
                 request.heartbeat_due_ns = now_ns + request.heartbeat_ns;
             }
             if request.watch_due_ns <= now_ns {
-                ctx.out.probe_interest(Address { account, watch: group | u64::from(consumer) }, &request.inbox);
+                ctx.out.probe_interest(Address { account, watch: group | u64::from(consumer) }, &request.inbox, false);
                 request.watch_due_ns = now_ns + WATCH_RENEW_NS;
             }
             true
         });
         self.leader.active_ns = now_ns;
+    }
+
+    /// Sends what is left of each pull request to the next leader, as if its client had pulled again.
+    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, now_ns: i64, out: &mut Effects) {
+        let (account, last) = (setup.account, self.heartbeat_position());
+        for request in self.leader.waiting.take_all() {
+            if request.no_wait && request.delivered > 0 {
+                status::send(out, account, &request.inbox, "404 No Messages", None);
+                continue;
+            }
+            // The next leader starts the interval anew.
+            if request.heartbeat_ns > 0 {
+                status::send_heartbeat(out, account, &request.inbox, last, b"");
+            }
+            let mut message = begin_forward(&mut out.outgoing, account, setup.group);
+            message
+                .subject(|out| out.extend(format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", setup.name, self.name).bytes()));
+            message.reply(|out| out.extend_from_slice(&request.inbox));
+            if let Some(scope) = request.read_scope.as_deref() {
+                message.headers(|out| out.extend(ReadScope(scope).append_to(b"")));
+            }
+            message.payload(|out| out.extend(request.remainder(now_ns).bytes()));
+        }
     }
 
     /// Reports a consumer that has messages and an eligible receiver but is not delivering.
@@ -174,7 +206,9 @@ impl Consumer {
             return Some("no client is pulling");
         }
         if self.is_held() {
-            return Some("a route, gateway or leafnode on the way to the client is blocked");
+            return Some(
+                "the client reads slowly, or a route, gateway or leafnode on the way to the client is blocked",
+            );
         }
         if push.is_stalled() {
             return Some("a flow control request is not answered");

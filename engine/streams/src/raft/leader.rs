@@ -115,6 +115,12 @@ impl Replica {
         self.leader_state().is_some() && !self.members().voters.contains(&self.me)
     }
 
+    pub(super) fn release_if_leaving(&mut self) -> bool {
+        let is_leaving = self.is_leaving();
+        self.leader_state_mut().into_iter().for_each(|leader_state| leader_state.may_leave = is_leaving);
+        is_leaving
+    }
+
     /// Returns whether this leader is serving and its configuration is committed and not joint.
     fn is_config_stable(&self) -> bool {
         self.is_serving()
@@ -337,6 +343,10 @@ impl Replica {
             return;
         }
         let Some(leader_state) = self.leader_state() else { return };
+        let is_joint = !self.members().voters_outgoing.is_empty();
+        if is_joint && self.is_leaving() && ctx.settings.holds_leaving_leaders && !leader_state.may_leave {
+            return;
+        }
         let caught_up = |peer| {
             leader_state.map_progress_or(peer, true, |progress| {
                 progress.matched > 0 && progress.matched + MAX_LEARNER_LAG > self.commit

@@ -359,6 +359,11 @@ impl<F: WalFiles> MultiRaft<F> {
         self.run_command(group, now_ns, |replica, ctx| replica.transfer_leadership(to, ctx))
     }
 
+    /// Lets a leader finish the membership change that removes it. Returns false if this node is no such leader.
+    pub fn release_leaving_leader(&mut self, group: GroupId, now_ns: u64) -> bool {
+        self.with_replica(group, now_ns, |replica, _| replica.release_if_leaving()) == Some(true)
+    }
+
     /// Records that the stream has checkpointed up to `index`, so the log can be compacted.
     pub fn set_checkpoint(&mut self, group: GroupId, index: u64, now_ns: u64) {
         self.with_replica(group, now_ns, |replica, _| {
@@ -515,6 +520,7 @@ impl<F: WalFiles> MultiRaft<F> {
             is_leader: replica.leader_state().is_some(),
             compacted: replica.log.compacted(),
             commit: replica.commit,
+            applied: replica.applying_index,
             last,
             last_term: replica.log.term(last).unwrap_or(0),
             vote: replica.vote.node,

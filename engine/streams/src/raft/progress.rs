@@ -187,6 +187,8 @@ pub struct LeaderState {
     pub reads: Vec<ReadIndexRequest>,
     /// Target and deadline of a leadership transfer.
     pub transferee: Option<(PeerId, u64)>,
+    /// The leader may finish the membership change that removes it.
+    pub may_leave: bool,
     /// Send every follower an `Append` now, even without entries.
     pub send_heartbeat: bool,
     pub check_quorum_ns: u64,

@@ -57,6 +57,8 @@ pub struct RaftConfig {
     pub fence_on_corruption: bool,
     /// False only to simulate a node of an earlier release, which treats a read probe as a survey.
     pub knows_probes: bool,
+    /// A leader that a membership change removes stays in the joint configuration until `release_leaving_leader`.
+    pub holds_leaving_leaders: bool,
 }
 
 impl RaftConfig {
@@ -74,6 +76,7 @@ impl RaftConfig {
             retained_entries_max: 4_000_000,
             fence_on_corruption: true,
             knows_probes: true,
+            holds_leaving_leaders: false,
         }
     }
 }
@@ -165,6 +168,8 @@ pub struct RaftStatus {
     pub compacted: u64,
     /// Highest index known to be committed.
     pub commit: u64,
+    /// The last entry that was passed on to be applied.
+    pub applied: u64,
     /// Index of the last log entry.
     pub last: u64,
     /// Term of the last log entry.

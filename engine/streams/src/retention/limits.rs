@@ -72,7 +72,7 @@ impl<B: BlockStorage> Contents<B> {
         let (id, excess) = (found.id, found.count.saturating_sub(count));
         for _ in 0..excess {
             self.store.check_step(step)?;
-            if !self.store.first_of(id).is_some_and(|first| self.remove(first, DELETED, ctx)) {
+            if !self.store.first_of(id).is_some_and(|first| self.remove_replaced(first, ctx)) {
                 break;
             }
         }

@@ -239,7 +239,14 @@ impl<B: BlockStorage> Contents<B> {
     /// Removes a message and notifies the affected consumers.
     fn remove(&mut self, seq: u64, reason: &str, ctx: &mut StreamContext<'_>) -> bool {
         let Some(id) = self.store.remove(seq) else { return false };
-        self.notify_removed(seq, id, reason, ctx);
+        self.notify_removed(seq, id, (reason, false), ctx);
+        true
+    }
+
+    /// Removes a message that later ones on its subject have replaced.
+    fn remove_replaced(&mut self, seq: u64, ctx: &mut StreamContext<'_>) -> bool {
+        let Some(id) = self.store.remove(seq) else { return false };
+        self.notify_removed(seq, id, (DELETED, true), ctx);
         true
     }
 
@@ -247,7 +254,7 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn erase(&mut self, seq: u64, ctx: &mut StreamContext<'_>) -> bool {
         let Some(id) = self.store.erase(seq) else { return false };
         self.has_erased = true;
-        self.notify_removed(seq, id, DELETED, ctx);
+        self.notify_removed(seq, id, (DELETED, false), ctx);
         true
     }
 
@@ -255,7 +262,13 @@ impl<B: BlockStorage> Contents<B> {
         self.remove(seq, DELETED, ctx)
     }
 
-    fn notify_removed(&mut self, seq: u64, id: SubjectId, reason: &str, ctx: &mut StreamContext<'_>) {
+    fn notify_removed(
+        &mut self,
+        seq: u64,
+        id: SubjectId,
+        (reason, is_replaced): (&str, bool),
+        ctx: &mut StreamContext<'_>,
+    ) {
         self.schedules.on_removed(seq);
         self.expiry.on_removed(seq);
         if self.consumers.len() == 0 {
@@ -265,6 +278,9 @@ impl<B: BlockStorage> Contents<B> {
         let is_leader = ctx.is_leader;
         self.consumers.for_each_affected(seq, subject.name(), |consumer| {
             self.store.add_work(2);
+            if is_replaced && is_leader {
+                consumer.on_replaced(seq);
+            }
             if let Some((consumer_seq, deliveries)) =
                 consumer.on_removed(seq).filter(|_| is_leader && reason != NO_ADVISORY)
             {

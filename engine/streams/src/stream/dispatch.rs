@@ -31,6 +31,7 @@ pub enum InboundKind {
     /// A message from the hidden consumer of a mirror or source.
     Sourced = stream_input::SOURCED,
     /// The inbox of a pull request has no interest: the inbox as subject, the consumer's `watch` (u64) as payload.
+    /// A 1 (u8) follows if the interest has returned.
     InboxGone = stream_input::INBOX_GONE,
     /// The deliveries are about to overflow a route (payload 1), or no longer are (0).
     Pause = stream_input::PAUSE,
@@ -63,7 +64,11 @@ impl<B: BlockStorage> Stream<B> {
     /// Starts or stops serving as leader.
     pub fn set_leader(&mut self, is_leader: bool, now_ns: i64, out: &mut Effects) {
         if self.env.is_leader() && !is_leader {
-            self.contents.consumers_mut().cancel_requests("409 Leadership Change", self.env.setup().account, out);
+            let (consumers, setup) = (self.contents.consumers_mut(), self.env.setup());
+            match self.leader.forwards_pulls() {
+                true => consumers.forward_requests(setup, now_ns, out),
+                false => consumers.cancel_requests("409 Leadership Change", setup.account, out),
+            }
         }
         self.env.set_leader(is_leader);
         self.leader.reset();
@@ -80,6 +85,11 @@ impl<B: BlockStorage> Stream<B> {
         if transferring {
             self.record_deliveries(out);
         }
+    }
+
+    /// Decides whether the end of a transfer sends the open pull requests to the next leader, or ends them.
+    pub fn set_forwarding_pulls(&mut self, forwards_pulls: bool) {
+        self.leader.set_forwarding_pulls(forwards_pulls);
     }
 
     /// Proposes the deliveries that only the leader knows of, which a leadership change would forget.

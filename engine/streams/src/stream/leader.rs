@@ -17,6 +17,8 @@ const FIRING_RETRY_NS: i64 = 1_000_000_000;
 pub(super) struct LeaderSchedule {
     /// Delivery is suspended for a leadership transfer.
     transferring: bool,
+    /// The routers take the open pull requests to the next leader.
+    forwards_pulls: bool,
     /// The router has paused its deliveries because they were about to overflow a route.
     paused: bool,
     /// The leader has not heard from a quorum, so another one may be serving the consumers.
@@ -39,6 +41,15 @@ impl LeaderSchedule {
 
     pub(super) fn set_transferring(&mut self, transferring: bool) {
         self.transferring = transferring;
+        self.forwards_pulls &= transferring;
+    }
+
+    pub(super) fn set_forwarding_pulls(&mut self, forwards_pulls: bool) {
+        self.forwards_pulls = forwards_pulls;
+    }
+
+    pub(super) fn forwards_pulls(&self) -> bool {
+        self.forwards_pulls
     }
 
     pub(super) fn set_paused(&mut self, paused: bool) {

@@ -15,7 +15,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta import entries
-from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.schema.decoding import decode, decode_optional
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
@@ -33,7 +33,7 @@ class ClusterHandlers:
 
     def __init__(
         self,
-        reconciler: Reconciler,
+        transfers: LeaderTransfers,
         meta: MetaStore,
         assigner: StreamAssigner,
         mover: StreamMover,
@@ -43,7 +43,7 @@ class ClusterHandlers:
         advise: Callable[[int, Advisory], None],
     ) -> None:
         self._advise = advise
-        self._reconciler = reconciler
+        self._transfers = transfers
         self._meta = meta
         self._assigner = assigner
         self._mover = mover
@@ -55,7 +55,7 @@ class ClusterHandlers:
         """Transfer leadership of a stream and its consumers to another node."""
         stream = request.stream()
         if len(stream.assignment.peers) > 1:
-            self._transfer_leadership(request, stream.group, stream.assignment.peers)
+            await self._transfer_leadership(request, stream.group, stream.assignment.peers)
         return Success()
 
     async def step_down_consumer(self, request: Request) -> Success:
@@ -70,15 +70,13 @@ class ClusterHandlers:
 
     async def step_down_meta(self, request: Request) -> Success:
         """Transfer leadership of the meta group to another node."""
-        self._transfer_leadership(request, META, tuple(self._meta.machine.nodes))
+        await self._transfer_leadership(request, META, tuple(self._meta.machine.nodes))
         return Success()
 
-    def _transfer_leadership(self, request: Request, group: int, members: tuple[int, ...]) -> None:
+    async def _transfer_leadership(self, request: Request, group: int, members: tuple[int, ...]) -> None:
         placement = self._parse_placement(request)
         online = [announcement for announcement in self._nodes.online_nodes() if announcement.node_id in members]
-        self._reconciler.transfer_leadership(
-            group, choose_transferee(placement, online, leader=self._nodes.local.node_id)
-        )
+        await self._transfers.step_down(group, choose_transferee(placement, online, leader=self._nodes.local.node_id))
 
     def _parse_placement(self, request: Request) -> Placement:
         return decode_optional(request.body, bodies.StepDown, strict=self._settings.options.strict).placement

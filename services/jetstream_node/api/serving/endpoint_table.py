@@ -78,8 +78,8 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     is_idempotent: bool = False
     """The request is executed again if a leadership transfer interrupts it."""
     fails_after_election: bool = False
-    """A new leader does not execute it, because a repetition would affect messages stored in between."""
-    is_step_down: bool = False
+    """A new leader does not execute it if its predecessor may have got it too,
+    because a repetition would affect messages stored in between."""
     engine_read: Literal["", "stream_info", "consumer_info", "message"] = ""
     """The engine may answer later requests by itself (ADR-0039)."""
 
@@ -194,7 +194,6 @@ ENDPOINTS: Final = (
         "stream_leader_stepdown",
         lambda h: h.cluster.step_down,
         needs_cluster=True,
-        is_step_down=True,
     ),
     _consumer_create(
         "CONSUMER.CREATE.>",
@@ -239,7 +238,6 @@ ENDPOINTS: Final = (
         "consumer_leader_stepdown",
         lambda h: h.cluster.step_down_consumer,
         needs_cluster=True,
-        is_step_down=True,
     ),
     _consumer(
         "CONSUMER.PEER.REMOVE.*.*",
@@ -253,7 +251,7 @@ ENDPOINTS: Final = (
         lambda h: h.cluster.replace_consumer_peer,
         needs_cluster=True,
     ),
-    _system("META.LEADER.STEPDOWN", "meta_leader_stepdown", lambda h: h.cluster.step_down_meta, is_step_down=True),
+    _system("META.LEADER.STEPDOWN", "meta_leader_stepdown", lambda h: h.cluster.step_down_meta),
     _system("META.RESCUE", "meta_rescue", lambda h: h.rescue.rescue, is_for_every_node=True),
     _system("SERVER.REMOVE", "meta_server_remove", lambda h: h.cluster.remove_server),
     _system("SERVER.EVACUATE", "meta_server_evacuate", lambda h: h.cluster.evacuate_server),

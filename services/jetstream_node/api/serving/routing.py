@@ -1,4 +1,7 @@
-"""Decides which node responds to an API request. Every node receives it, unless one has claimed it (ADR-0022)."""
+"""Decides whether this node answers an API request (ADR-0059).
+
+A router normally sends a request to one node, which forwards it if it does not lead. Without claims, every node gets it.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +11,13 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
-from services.jetstream_node.cluster.leaders import LeaderTracker, Transferee
+from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.registry import Stream
 from services.shared.engine.operations import META, ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -24,8 +27,6 @@ OFFLINE_DELAY_S: Final = 0.5
 """Delay before reporting that all hosts of a stream are offline."""
 REJOIN_DELAY_S: Final = 2.0
 """Longer delay used when a host has just rejoined and may still respond."""
-RECEIPT_DELAY_S: Final = 0.25
-"""A new leader steps down no sooner than this."""
 LEASE_NS: Final = 50_000_000
 """How long a confirmation of meta leadership covers further reads, counted from its start.
 
@@ -52,8 +53,7 @@ class _Lease(NamedTuple):
 class RequestRouter:
     """Assigns stream requests to the stream's leader, and all others to the meta leader.
 
-    The meta leader also gets the requests for unknown streams. A request waits while the group has no leader. On
-    timeout every member returns an error, and the client uses the first.
+    The meta leader also gets the requests for unknown streams, and for those of accounts without JetStream.
     """
 
     __slots__ = ("_caught_up", "_leaders", "_lease", "_nodes", "_reconciler", "_standalone", "_store")
@@ -79,30 +79,28 @@ class RequestRouter:
         """Release the requests that wait for this node to catch up with the meta log after startup."""
         self._caught_up.set()
 
-    @property
-    def local_id(self) -> int:
-        """This node's ID."""
-        return self._leaders.local_id
+    def group_of(self, call: ApiCall) -> int:
+        """Return the group whose leader answers a request."""
+        stream = _find_stream(call)
+        return META if stream is None else stream.group
 
-    def route(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Route:
-        """Decide the cases in which `should_handle` would not wait for a leader."""
-        if endpoint.is_for_every_node or self._nodes.conflict or not self._caught_up.is_set():
+    def route(self, call: ApiCall) -> Route:
+        """Decide the cases in which `should_handle` would not wait."""
+        if call.endpoint.is_for_every_node or self._nodes.conflict or not self._caught_up.is_set():
             return Route.UNDECIDED
-        local_id = self._leaders.local_id
-        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-        group = stream.group if stream is not None and local_id in stream.assignment.hosts else META
-        leader = self._leaders.leader_of(group)
-        if leader != local_id:
-            return Route.ELSEWHERE if leader else Route.UNDECIDED
-        if group != META or self._leaders.is_transferring(META):
-            return Route.UNDECIDED
-        if stream is None:
-            return Route.META_LEADER
-        return Route.ELSEWHERE if any(map(self._nodes.is_stable, stream.assignment.hosts)) else Route.UNDECIDED
+        stream = _find_stream(call)
+        if stream is not None and not self._hosts(stream):
+            is_reachable = self._nodes.is_online if call.is_sole else self._nodes.is_stable
+            return Route.ELSEWHERE if any(map(is_reachable, stream.assignment.hosts)) else Route.UNDECIDED
+        group = META if stream is None else stream.group
+        if self._leaders.is_serving_leader(group):
+            return Route.META_LEADER if stream is None else Route.UNDECIDED
+        is_decided = call.is_sole or self._leaders.leader_of(group) not in (0, self._leaders.local_id)
+        return Route.ELSEWHERE if is_decided else Route.UNDECIDED
 
-    async def should_handle(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+    async def should_handle(self, call: ApiCall) -> bool:
         """Return whether this node should handle the request. Raise ApiError if no node can at the moment."""
-        if endpoint.is_for_every_node:
+        if call.endpoint.is_for_every_node:
             return True
         if self._nodes.conflict:
             raise ApiError(ErrorCode.UNAVAILABLE, self._nodes.conflict)
@@ -112,33 +110,40 @@ class RequestRouter:
             if scope.cancelled_caught:
                 raise ApiError(ErrorCode.UNAVAILABLE)
         while True:
-            stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-            if stream is not None and self._leaders.local_id not in stream.assignment.hosts:
-                return await self._reject_if_offline(stream, endpoint)
-            if stream is not None and self._leaders.has_left(stream.group, stream.assignment.peers):
-                return False
+            stream = _find_stream(call)
+            if stream is not None and not self._hosts(stream):
+                return await self._reject_if_offline(stream, call)
             group = META if stream is None else stream.group
-            was_leaderless = not self._leaders.leader_of(group)
-            leader = await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S)
-            if endpoint.is_stream_scoped and account.streams.get(args[0]) is not stream:
-                continue  # the stream was created or deleted while waiting
-            if not leader:
-                raise ApiError(ErrorCode.UNAVAILABLE)
-            if leader != self._leaders.local_id:
-                return False
-            if group == META and not await self.confirm_meta_leadership():
+            leads = self._leaders.is_serving_leader(group) or (not call.is_sole and await self._await_election(call))
+            if leads and group == META and not await self.confirm_meta_leadership():
                 continue
-            if was_leaderless and endpoint.fails_after_election:
-                raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
-            # The streams of an account without JetStream are never served, and the dispatcher says why.
-            return stream is None or account.limits is None or await self._wait_serving(stream)
+            if _find_stream(call) is stream:  # it was not created or deleted meanwhile
+                return leads and (stream is None or await self._wait_serving(stream))
+
+    async def _await_election(self, call: ApiCall) -> bool:
+        """Return whether this node leads the group of a request that every node has got. Each reports a timeout."""
+        stream, group = _find_stream(call), self.group_of(call)
+        if stream is not None and self._leaders.has_left(group, stream.assignment.peers):
+            return False
+        before = self._leaders.leader_of(group)
+        leader = await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S)
+        if _find_stream(call) is not stream:
+            return False
+        # A successor may have ignored the request, and a predecessor may have executed it.
+        had_led, leads = before == self._leaders.local_id, leader == self._leaders.local_id
+        if not leader or (had_led and not leads) or (leads and not before and call.endpoint.fails_after_election):
+            raise ApiError(ErrorCode.UNAVAILABLE)
+        return leads
+
+    def _hosts(self, stream: Stream) -> bool:
+        return self._leaders.local_id in stream.assignment.hosts
 
     async def _wait_serving(self, stream: Stream) -> bool:
         """Wait until this node serves the stream. Return False if the stream has moved to other nodes instead."""
         try:
             await self._reconciler.wait_serving(stream.group, timeout_s=TIMEOUT_S)
         except ApiError:
-            if self.local_id in stream.assignment.hosts:
+            if self._hosts(stream):
                 raise
             return False
         return True
@@ -165,65 +170,38 @@ class RequestRouter:
         is_current = self._lease.term == self._leaders.term(META) and time.monotonic_ns() < self._lease.until_ns
         return is_current and self._leaders.is_leader(META) and not self._leaders.is_transferring(META)
 
-    def may_respond(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+    def may_respond(self, call: ApiCall) -> bool:
         """Return whether no other node is known to be responsible for the request. Does not wait."""
-        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-        if stream is not None and any(
-            host == self.local_id or self._nodes.is_online(host) for host in stream.assignment.hosts
-        ):
-            is_host = self.local_id in stream.assignment.hosts
-            return is_host and self._leaders.leader_of(stream.group) in (0, self.local_id)
-        return self._leaders.leader_of(META) in (0, self.local_id)
+        stream, local_id = _find_stream(call), self._leaders.local_id
+        if stream is not None and any(map(self._nodes.is_online, stream.assignment.hosts)):
+            return self._hosts(stream) and self._leaders.leader_of(stream.group) in (0, local_id)
+        return self._leaders.leader_of(META) in (0, local_id)
 
-    def is_step_down_of_peer(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
-        """Return whether the request asks another node to step down. Call on arrival: it may make this node the leader."""
-        if not endpoint.is_step_down:
-            return False
-        group = self._group(account, endpoint, args)
-        return self._leaders.leader_of(group) not in (0, self.local_id)
-
-    async def wait_for_receipts(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> None:
-        """After an election, wait for the previous leader's receipts, which can arrive behind the result."""
-        led_s = (time.time_ns() - self._leaders.since_ns(self._group(account, endpoint, args))) / 1e9
-        if 0 <= led_s < RECEIPT_DELAY_S and not self._standalone:
-            await trio.sleep(RECEIPT_DELAY_S - led_s)
-
-    def transferees(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> list[Transferee]:
-        """Return the node that just took over the request's group from this one, and may not know that yet.
-
-        If this node has left the group, return every node that can win the next election.
-        """
-        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-        if stream is not None and self._leaders.has_left(stream.group, stream.assignment.peers):
-            return [Transferee(host, self._leaders.successor_term(stream.group)) for host in stream.assignment.hosts]
-        transferee = self._leaders.transferee(self._group(account, endpoint, args))
-        return [] if transferee is None else [transferee]
-
-    def is_transferring(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+    def is_transferring(self, call: ApiCall) -> bool:
         """Return whether this node is transferring, or just lost, leadership of the request's group."""
-        return self._leaders.is_transferring(self._group(account, endpoint, args))
+        return self._leaders.is_transferring(self.group_of(call))
 
-    async def wait_elected(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...], *, term: int) -> bool:
-        """Wait for the election named in a handoff notice and return whether this node leads in `term`."""
-        return await self._leaders.wait_elected(self._group(account, endpoint, args), term, timeout_s=TIMEOUT_S)
+    async def _reject_if_offline(self, stream: Stream, call: ApiCall) -> bool:
+        """Raise ApiError if no host of the stream is online and this node must say so. Otherwise return False.
 
-    async def _reject_if_offline(self, stream: Stream, endpoint: ApiEndpoint) -> bool:
-        """On the meta leader, raise ApiError if no host of the stream is reliably online. Otherwise return False.
-
-        A host that has just rejoined may miss the request. If it does receive it, the delay lets its response arrive
-        first.
+        A host that has just rejoined may miss a request for every node. If it does receive it, the delay lets its
+        response arrive first.
         """
-        leader = await self._leaders.wait_for_leader(META, timeout_s=TIMEOUT_S)
-        if leader == self._leaders.local_id and not any(map(self._nodes.is_stable, stream.assignment.hosts)):
-            is_rejoining = any(map(self._nodes.is_online, stream.assignment.hosts))
-            await trio.sleep(REJOIN_DELAY_S if is_rejoining else OFFLINE_DELAY_S)
-            raise ApiError(endpoint.offline_error)
-        return False
+        hosts = stream.assignment.hosts
+        if call.is_sole:
+            if not any(map(self._nodes.is_online, hosts)):
+                await trio.sleep(OFFLINE_DELAY_S)
+            if any(map(self._nodes.is_online, hosts)):
+                return False
+        else:
+            leader = await self._leaders.wait_for_leader(META, timeout_s=TIMEOUT_S)
+            if leader != self._leaders.local_id or any(map(self._nodes.is_stable, hosts)):
+                return False
+            await trio.sleep(REJOIN_DELAY_S if any(map(self._nodes.is_online, hosts)) else OFFLINE_DELAY_S)
+        raise ApiError(call.endpoint.offline_error)
 
-    def _group(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> int:
-        """Return the stream's group if this node hosts the stream or has just led it, otherwise the meta group."""
-        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
-        if stream is None:
-            return META
-        is_involved = self.local_id in stream.assignment.hosts or self._leaders.is_transferring(stream.group)
-        return stream.group if is_involved else META
+
+def _find_stream(call: ApiCall) -> Stream | None:
+    """Return the stream whose leader answers. The streams of an account without JetStream are never served."""
+    is_served = call.endpoint.is_stream_scoped and call.account.limits is not None
+    return call.account.streams.get(call.args[0]) if is_served else None

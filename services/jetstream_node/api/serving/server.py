@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, cast
 
@@ -13,26 +15,15 @@ from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandl
 from services.jetstream_node.api.handlers.request_info import parse_requester_account
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
-from services.jetstream_node.api.serving.claims import ApiClaims
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, StreamLocks
-from services.jetstream_node.api.serving.parking import RequestParking
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
-from services.jetstream_node.api.serving.request_handoff import (
-    RelayedRequest,
-    RequestHandoff,
-    RequestKey,
-    StepDownReceipts,
-    decode_handoff,
-    decode_receipt,
-    encode_handoff,
-    encode_receipt,
-)
 from services.jetstream_node.api.serving.responses import ResponseSender
 from services.jetstream_node.api.serving.routing import RequestRouter, Route
-from services.jetstream_node.cluster.leaders import Transferee
+from services.jetstream_node.meta.signals import GroupSignals
+from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
@@ -43,7 +34,7 @@ from services.shared.engine.messages import REQUEST_TAG, Subscription
 from services.shared.engine.native import StreamWorker
 from services.shared.subjects.tokens import matches
 from services.shared.system.jetstream_status import ApiBacklog
-from services.shared.telemetry.boundary import Boundary, report_internal_error
+from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -54,11 +45,6 @@ ATTEMPTS_MAX: Final = 5
 class _BatchKey(Struct, frozen=True):
     account: int
     pattern: str
-
-
-def _request_key(call: ApiCall) -> RequestKey:
-    subject, reply = call.event.subject.decode(errors="replace"), call.event.reply.decode(errors="replace")
-    return RequestKey(call.account.name, subject, reply)
 
 
 class ApiServer:
@@ -74,35 +60,29 @@ class ApiServer:
         log: Logger,
         *,
         reads: EngineReads,
-        parking: RequestParking,
-        claims: ApiClaims,
+        claims: Claims,
         backup_access: BackupAccess,
     ) -> None:
         self._backup_access = backup_access
         self._reads = reads
-        self._parking = parking
         self._claims = claims
         self._dispatcher = dispatcher
-        self._registry = registry
         self._accounts = registry.accounts
         self._router = router
-        self._publisher = publisher
         self._settings = settings
         self._log = log
-        self._handoff_subject = publisher.subjects.handoff
         self._prefixes = api_prefixes(settings.domain)
         self._subscribed: set[int] = set()
         self._locks = StreamLocks()
         self._lock_scopes = LockScopes()
-        self._handoffs: RequestHandoff[ApiCall] = RequestHandoff()
-        self._receipts = StepDownReceipts()
         self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._batches: dict[_BatchKey, list[ApiCall]] = {}
         self._responses = ResponseSender(publisher, server=settings.name, domain=settings.domain)
         self.overload: Final = OverloadReporter(publisher, log, server=settings.name)
-        self._in_flight = 0
-        self._idle = trio.Event()
+        self._in_flight: Counter[int] = Counter()
+        """The accepted requests by group."""
+        self._answered = GroupSignals()
 
     def listen(self, worker: StreamWorker, accounts: Collection[int]) -> None:
         """Subscribe to the API subjects in these accounts and unsubscribe in all others."""
@@ -134,32 +114,19 @@ class ApiServer:
         return ApiBacklog(sum(map(len, self._request_queues.values())), sum(map(len, self._info_queues.values())))
 
     async def wait_idle(self, *, timeout_s: float) -> None:
-        """Wait until every request has been handled or deferred to another node."""
+        """Wait until every request has been answered or left to another node."""
         with trio.move_on_after(timeout_s):
             while self._in_flight:
-                self._idle = trio.Event()
-                await self._idle.wait()
+                await self.wait_answered(next(iter(self._in_flight)))
+
+    async def wait_answered(self, group: int) -> None:
+        """Wait until no request for a group's leader is unanswered on this node."""
+        await self._answered.wait_for(group, lambda: group not in self._in_flight, timeout_s=math.inf)
 
     def on_message(self, event: Delivery) -> None:
-        """Handle a delivery that carries an API request or a handoff notice. Call `flush` after a series of them."""
-        subject = event.subject.decode(errors="replace")
-        if subject == self._handoff_subject:
-            self._on_handoff(event.payload)
-        elif (call := self._match(subject, event)) is not None:
-            self._admit(call)
-
-    def on_relayed(self, event: Delivery) -> None:
-        """Handle a request that its sole recipient has passed on to all nodes."""
-        if (request := RelayedRequest.decode(event.payload)) is None:
-            return
-        if (account := self._registry.find_account(request.account)) is not None and account.number in self._subscribed:
-            message = request.subject, request.reply, request.headers, request.payload
-            self.on_message(Delivery(REQUEST_TAG, account.number, 0, *message))
-
-    def on_parked(self, event: Delivery) -> None:
-        """Keep a request that the engine had parked, in case the previous leader hands it off."""
+        """Handle a delivery that carries an API request. Call `flush` after a series of them."""
         if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
-            self._defer(call, transferees=())
+            self._admit(call)
 
     def on_rejected(self, event: Delivery) -> None:
         """Count and report the requests that the engine has rejected."""
@@ -172,7 +139,6 @@ class ApiServer:
     def flush(self) -> None:
         """Send the responses to the requests that were answered on arrival."""
         self._responses.flush()
-        self._parking.after_events()
 
     def _match(self, subject: str, event: Delivery) -> ApiCall | None:
         prefix = self._prefixes[0] if subject.startswith(self._prefixes[0]) else self._prefixes[-1]
@@ -190,27 +156,38 @@ class ApiServer:
         return None if matched is None else ApiCall(account, matched[0], matched[1], event)
 
     def _admit(self, call: ApiCall) -> None:
-        account, endpoint, args, options = call.account, call.endpoint, call.args, self._settings.options
-        limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
-        route = self._router.route(account, endpoint, args)
-        if route is Route.ELSEWHERE or self._router.is_step_down_of_peer(account, endpoint, args):
-            transferees = self._router.transferees(account, endpoint, args)
-            self._defer(call, transferees=transferees)
-            if route is Route.ELSEWHERE and not transferees:
-                self._parking.park_like(call)
+        account, endpoint, options = call.account, call.endpoint, self._settings.options
+        if self._router.route(call) is Route.ELSEWHERE:
+            if (response := self._leave(call)) is not None:
+                self._responses.add(call, response, is_audited=False)
             return
         if endpoint.is_account_info:
             self._reads.collect_counts()
-        self._in_flight += 1
+        limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
+        call.group = self._router.group_of(call)
+        self._in_flight[call.group] += 1
         if self._queue(call).offer(call, size_bytes=call.size_bytes, limit=limit):
             return
-        self._in_flight -= 1
-        if self._router.may_respond(account, endpoint, args):
+        self._count_answered(call.group)
+        if call.is_sole or self._router.may_respond(call):
             self.overload.on_rejected(account.name)
             response = self._dispatcher.reject(account, endpoint, ApiError(ErrorCode.TOO_MANY_REQUESTS))
             self._responses.add(call, response, is_audited=False)
-        else:
-            self._leave(call)
+
+    def _leave(self, call: ApiCall) -> Response | None:
+        """Leave a request to another node. Return the error response if it cannot get there."""
+        if not call.is_sole:
+            return None
+        if (request := call.to_forwarded()) is None:
+            return self._dispatcher.reject(call.account, call.endpoint, ApiError(ErrorCode.UNAVAILABLE))
+        self._claims.forward(self._router.group_of(call), request)
+        return None
+
+    def _count_answered(self, group: int) -> None:
+        self._in_flight[group] -= 1
+        if not self._in_flight[group]:
+            del self._in_flight[group]
+            self._answered.notify(group)
 
     def _queue(self, call: ApiCall) -> RequestQueue[ApiCall]:
         queues = self._info_queues if call.endpoint.is_info else self._request_queues
@@ -254,7 +231,7 @@ class ApiServer:
         if endpoint.is_async or endpoint.is_stream_scoped or endpoint.is_system:
             return False
         is_enabled = account.limits is not None and not account.is_system and endpoint.handler is not None
-        return is_enabled and self._router.route(account, endpoint, call.args) is Route.META_LEADER
+        return is_enabled and self._router.route(call) is Route.META_LEADER
 
     async def _run_batches(self, key: _BatchKey) -> None:
         """Prepare one batch at a time, so that the requests that arrive meanwhile share the next round trip."""
@@ -305,11 +282,8 @@ class ApiServer:
 
     def _finish(self, call: ApiCall, response: Response | None) -> None:
         self._queue(call).finish(size_bytes=call.size_bytes)
-        self._in_flight -= 1
-        if not self._in_flight:
-            self._idle.set()
+        self._count_answered(call.group)
         if response is not None:
-            self._claims.claim(call)
             try:
                 self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
             except Exception as error:
@@ -317,19 +291,15 @@ class ApiServer:
 
     async def _execute(self, call: ApiCall) -> Response | None:
         """Execute a request. Return None if this node should not respond."""
-        account, endpoint, args = call.account, call.endpoint, call.args
-        while await self._router.should_handle(account, endpoint, args):
-            if endpoint.is_step_down and not await self._claim_step_down(call):
-                return None
+        while await self._router.should_handle(call):
             call.attempts += 1
             response = await self._dispatch(call)
             failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
-            may_retry = failed and endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
+            may_retry = failed and call.endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
             # Try again only if a leadership transfer interrupted the request.
-            if not (may_retry and self._router.is_transferring(account, endpoint, args)):
+            if not (may_retry and self._router.is_transferring(call)):
                 return response
-        self._leave(call)
-        return None
+        return self._leave(call)
 
     async def _dispatch(self, call: ApiCall) -> Response | None:
         response = None
@@ -339,61 +309,3 @@ class ApiServer:
         finally:
             self._reads.after_request(call, None if response is None or response.err_code else response.body)
         return response
-
-    # Request handoff during a leadership transfer.
-
-    async def _claim_step_down(self, call: ApiCall) -> bool:
-        """Return False if another node has executed the request. Otherwise send the receipt for it."""
-        await self._router.wait_for_receipts(call.account, call.endpoint, call.args)
-        key = _request_key(call)
-        if self._receipts.take(key, time.monotonic_ns()):
-            return False
-        if not await self._router.should_handle(call.account, call.endpoint, call.args):
-            self._leave(call)
-            return False
-        if key.reply:
-            self._publisher.broadcast(self._handoff_subject, encode_receipt(self._router.local_id, key))
-        return True
-
-    def _leave(self, call: ApiCall) -> None:
-        self._defer(call, transferees=self._router.transferees(call.account, call.endpoint, call.args))
-
-    def _defer(self, call: ApiCall, *, transferees: Sequence[Transferee]) -> None:
-        """Leave a request to another node. Notify `transferees`, of which one may not know yet that it is the leader."""
-        if call.is_sole:
-            event = call.event
-            request = RelayedRequest(call.account.name, event.subject, event.reply, event.headers, event.payload)
-            self._publisher.broadcast(self._publisher.subjects.relay, request.encode())
-            return
-        if not call.event.reply or self._publisher.system is None:
-            return
-        key = _request_key(call)
-        if call.endpoint.is_step_down:
-            self._receipts.on_deferred(key, time.monotonic_ns())
-        for transferee in transferees:
-            self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
-        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=call.size_bytes)
-        if term:
-            self._nursery.start_soon(self._resume, call, term)
-
-    def _on_handoff(self, data: bytes) -> None:
-        """Handle the previous leader's notice that it deferred a request, or its receipt for one."""
-        if (executed := decode_receipt(data, local_id=self._router.local_id)) is not None:
-            self._receipts.on_receipt(executed, time.monotonic_ns())
-        handoff = decode_handoff(data)
-        if handoff is None or handoff[0].node_id != self._router.local_id:
-            return
-        transferee, key = handoff
-        call = self._handoffs.on_notice(key, transferee.term, time.monotonic_ns())
-        if call is not None:
-            self._nursery.start_soon(self._resume, call, transferee.term)
-
-    async def _resume(self, call: ApiCall, term: int) -> None:
-        with Boundary(self._log, "the handoff of a JetStream API request"):
-            if await self._router.wait_elected(call.account, call.endpoint, call.args, term=term):
-                call.attempts = 0
-                self._admit(call)
-                self.flush()
-            else:
-                # Leadership has moved again. Keep the request in case it returns to this node.
-                self._defer(call, transferees=())

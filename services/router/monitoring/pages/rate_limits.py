@@ -14,6 +14,7 @@ class RateLimitInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     max_bytes_per_sec: int = 0
     waiting: bool
     waited_ns: int
+    refused: int = 0
 
 
 def waited_ns(rate: RateView | None, *, engine_ns: int) -> int:
@@ -31,4 +32,5 @@ def describe_rate_limit(rate: RateView | None, *, engine_ns: int) -> RateLimitIn
         max_bytes_per_sec=rate.bytes_per_s,
         waiting=rate.waiting_since_ns is not None,
         waited_ns=waited_ns(rate, engine_ns=engine_ns),
+        refused=rate.refused,
     )

@@ -73,6 +73,7 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     command: int = 0
     account: bytes | None = None
     throttles: bool = False
+    follows_claims: bool = False
     """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
     meta_scope: str = ""
 
@@ -108,6 +109,7 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         command=reader.integer("gateway_cmd"),
         account=_payload(reader.string("gateway_cmd_payload")),
         throttles=reader.boolean("throttles"),
+        follows_claims=reader.boolean("claims"),
         meta_scope=reader.string("meta_scope"),
     )
 
@@ -140,6 +142,7 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "gateway_nrp": True,
             "gateway_iom": True,
             "throttles": True,
+            "claims": True,
         }
         | ({"meta_scope": local.meta_scope} if local.meta_scope else {})
         | ({"tls_required": True} if local.tls else {}),

@@ -141,6 +141,7 @@ class EngineRouteTransport:
             peer_hash=self._hash(peer.info.server_id),
             jetstream=peer.info.has_jetstream,
             natsfleet=peer.info.throttles,
+            claims=peer.info.follows_claims,
         )
         self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls, s2=layers.s2)
 

@@ -62,6 +62,7 @@ def build_info_fields(local: LocalServer, *, lame_duck: bool) -> dict[str, Any]:
         "ldm": lame_duck,
         "gateway_url": local.gateway_url,
         "throttles": True,
+        "claims": True,
         "keeps_streams": local.has_jetstream,
         "import": permission_to_json(local.permissions.publish),
         "export": permission_to_json(local.permissions.subscribe),

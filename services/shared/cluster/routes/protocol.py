@@ -60,6 +60,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
 
     - `origins`: the leafnode origin capabilities `lnoc`, `lnocu` and `ln`.
     - `throttles`: the peer applies stream backpressure to its publishers (natsfleet only).
+    - `follows_claims`: the peer finds the leaders of streams by their claims (natsfleet only).
     - `is_legacy_jetstream`: a protocol 1 jetstream_node, which joined the mesh as a separate server.
     """
 
@@ -88,6 +89,7 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     traces: bool = False
     identifies_requesters: bool = False
     throttles: bool = False
+    follows_claims: bool = False
     is_legacy_jetstream: bool = False
     has_jetstream: bool = False
     fields: Mapping[str, Any]
@@ -147,6 +149,7 @@ def parse_info(text: bytes) -> RouteInfo:
         traces=reader.integer("proto") >= TRACING_PROTOCOL,
         identifies_requesters=identifies_requesters(reader),
         throttles=reader.boolean("throttles"),
+        follows_claims=reader.boolean("claims"),
         is_legacy_jetstream=bool(reader.string("node_id")),
         has_jetstream=reader.boolean("keeps_streams") or reader.boolean("jetstream"),
         fields=fields,

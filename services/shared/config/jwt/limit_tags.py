@@ -16,6 +16,7 @@ from services.shared.wire.quote import quote
 
 _NAMESPACE: Final = "natsfleet:"
 _PREFIXES: Final = (f"{_NAMESPACE}max-", f"{_NAMESPACE}user-max-")
+_MODE_PREFIX: Final = f"{_NAMESPACE}over-rate:"
 _NUMBER: Final = re.compile(r"[0-9]{1,18}(?:[kmg](?:b|i|ib)?)?")
 _RATE_FIELDS: Final = {"max-msgs-per-sec": "rates.msgs_per_s", "max-bytes-per-sec": "rates.bytes_per_s"}
 _USER_FIELDS: Final = {**_RATE_FIELDS, "max-connections": "max_connections"}
@@ -35,7 +36,12 @@ def tagged_user_usage(tags: Iterable[str]) -> UserUsage:
 
 def _read_tags(tags: Iterable[str], known: Mapping[str, str]) -> Fields:
     fields: Fields = {}
-    for tag in (tag for tag in map(str.lower, tags) if tag.startswith(_PREFIXES)):
+    for tag in (tag for tag in map(str.lower, tags) if tag.startswith((*_PREFIXES, _MODE_PREFIX))):
+        if tag.startswith(_MODE_PREFIX):
+            if tag != f"{_MODE_PREFIX}refuse":
+                raise ClaimsRuleError(f"tag {quote(tag)} must end in refuse; without the tag, a publisher waits")
+            fields["rates.refuses"] = True
+            continue
         name, _, text = tag.removeprefix(_NAMESPACE).partition(":")
         if name not in known:
             raise ClaimsRuleError(f"tag {quote(tag)} names an unknown limit, expected one of {', '.join(known)}")

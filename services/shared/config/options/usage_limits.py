@@ -12,6 +12,8 @@ class Rates(Struct, frozen=True, kw_only=True):
 
     msgs_per_s: int = -1
     bytes_per_s: int = -1
+    refuses: bool = False
+    """Messages above any of a connection's rates are refused instead of delayed."""
 
 
 class UserUsage(Struct, frozen=True, kw_only=True):

@@ -33,8 +33,15 @@ def _connections(entry: Entry) -> int:
     return _limit(entry, lowest=0)
 
 
+def _refuses(entry: Entry) -> bool:
+    if entry.value.data not in ("wait", "refuse"):
+        raise entry.error(f"Expected {entry.key} to be wait or refuse, got {format_value(entry.value.data)}")
+    return entry.value.data == "refuse"
+
+
 RATE_RULES: Final = (
     ("max_msgs_per_sec", "rates.msgs_per_s", _rate),
     ("max_bytes_per_sec", "rates.bytes_per_s", _rate),
+    ("over_rate", "rates.refuses", _refuses),
 )
 _USER_RULES: Final = table(*RATE_RULES, ("max_connections max_conn", "max_connections", _connections))

@@ -1,59 +1,64 @@
-"""A stream drains during a leadership transfer, and resumes if this node remains the leader."""
+"""A leader stops its group's input before it hands over, and resumes if it remains the leader."""
 
 from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
-from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.transfers import ACK_GRACE_S, REQUESTS_TIMEOUT_S, LeaderTransfers
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.streams.registry import Registry
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.engine.operations import TransferLeadership
+from services.shared.engine.operations import CompleteTransfer
 from services.shared.telemetry.log import Logger
 
 ME, OTHER, GROUP = 1, 2, 7
 
 
-@pytest.mark.parametrize(("new_leader", "expected"), [(OTHER, []), (ME, ["resume"])])
-async def test_stream_drains_until_transfer_ends(
-    new_leader: int, expected: list[str], autojump_clock: MockClock
-) -> None:
-    calls: list[str] = []
-
-    def make_recorder(name: str) -> Any:
-        return lambda group, *_: calls.append(name)
-
-    unused: Any = None
-    lifecycle: Any = SimpleNamespace(drain=make_recorder("drain"), resume=make_recorder("resume"))
-    leaders = LeaderTracker(ME)
-
-    def transfer(operation: TransferLeadership) -> None:
-        if "drain" in calls:
-            leaders.update(operation.group, new_leader, term=2)
-        calls.append("transfer")
-
-    store: Any = SimpleNamespace(operate_nowait=transfer)
+async def begin_transfer(nursery, *, is_claimed: bool = True, wait_requests=None):
+    parts, leaders = Mock(), LeaderTracker(ME)
+    parts.claims.suspend = AsyncMock(return_value=is_claimed)
     leaders.update(GROUP, ME, term=1)
-    reconciler = Reconciler(
-        MetaStateMachine(),
-        Registry({}),
-        store,
-        lifecycle=lifecycle,
-        leaders=leaders,
-        log=Logger(lambda level, text, about: None),
-    )
-    with trio.move_on_after(2 * TRANSFER_TIMEOUT_S):
-        async with trio.open_nursery() as nursery:
-            await nursery.start(reconciler.run, unused)
-            reconciler.transfer_leadership(GROUP, OTHER)
-    assert calls == ["transfer", "drain", "transfer", *expected]
+    transfers = LeaderTransfers(parts.store, leaders, parts.claims, parts.lifecycle)
+    await nursery.start(transfers.run, wait_requests or AsyncMock())
+    transfers.on_change(GROUP, is_active=True)
+    return transfers, leaders, parts
+
+
+@pytest.mark.parametrize(("is_claimed", "delay_s"), [(True, 0), (False, ACK_GRACE_S)])
+async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, autojump_clock, is_claimed, delay_s):
+    transfers, leaders, parts = await begin_transfer(nursery, is_claimed=is_claimed)
+    await trio.sleep(delay_s + 0.001)
+    completion = call.store.operate_nowait(CompleteTransfer(GROUP, forwards_pulls=is_claimed))
+    assert parts.mock_calls == [call.claims.suspend(GROUP), call.lifecycle.drain(GROUP), completion]
+    assert not leaders.is_serving_leader(GROUP)
+    transfers.on_change(GROUP, is_active=False)
+    assert parts.mock_calls[3:] == [call.lifecycle.resume(GROUP), call.claims.resume(GROUP)]
+    assert leaders.is_serving_leader(GROUP)
+
+
+async def test_transfer_waits_a_limited_time_for_accepted_requests(nursery, autojump_clock):
+    _, leaders, parts = await begin_transfer(nursery, wait_requests=lambda group: trio.sleep_forever())
+    await trio.sleep(REQUESTS_TIMEOUT_S * 0.9)
+    assert leaders.is_serving_leader(GROUP) and not parts.store.mock_calls
+    await trio.sleep(REQUESTS_TIMEOUT_S * 0.2)
+    parts.store.operate_nowait.assert_called_once()
+
+
+async def test_lost_leadership_ends_the_preparation(nursery, autojump_clock):
+    transfers, leaders, parts = await begin_transfer(nursery, wait_requests=lambda group: trio.sleep_forever())
+    await wait_all_tasks_blocked()
+    leaders.update(GROUP, OTHER, term=2)
+    transfers.on_leader_change(GROUP)
+    await trio.sleep(2 * REQUESTS_TIMEOUT_S)
+    assert not parts.store.mock_calls
 
 
 async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> None:
@@ -79,6 +84,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         registry,
         store,
         lifecycle=lifecycle,
+        claims=Mock(),
         leaders=LeaderTracker(ME),
         log=Logger(lambda level, text, about: None),
     )

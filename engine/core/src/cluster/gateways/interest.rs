@@ -8,7 +8,8 @@ use crate::accounts::{Account, Accounts};
 use crate::cluster::gateways::Gateways;
 use crate::cluster::interest::{interest_key, split_interest, InterestRef};
 use crate::collections::hash::BytesMap;
-use crate::connections::Connections;
+use crate::connections::{Conn, Connections};
+use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::THROTTLE_QUEUE;
 
@@ -48,7 +49,7 @@ impl Gateways {
             let mut line = Vec::new();
             push_interest(&mut line, &account.name, subject, queue, count > 0);
             for &slot in &self.inbound {
-                if is_natsfleet(conns, slot) || !is_extension(account, subject, queue) {
+                if conns.get(slot).is_some_and(|conn| accepts_interest(conn, account, subject, queue)) {
                     conns.send_interest(slot, &line);
                 }
             }
@@ -71,17 +72,17 @@ impl Gateways {
 
     /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account.
     pub(super) fn send_gateway_interest(&self, conns: &mut Connections, accounts: &Accounts, slot: u32) {
-        let natsfleet = is_natsfleet(conns, slot);
+        let Some(conn) = conns.get(slot) else { return };
         let mut batch = Vec::new();
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
             for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-                if queue.is_some() && (natsfleet || !is_extension(account, subject, queue)) {
+                if queue.is_some() && accepts_interest(conn, account, subject, queue) {
                     push_interest(&mut batch, &account.name, subject, queue, true);
                 }
             }
         }
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
-            push_account(&mut batch, &self.info, account, counts, natsfleet);
+            push_account(&mut batch, &self.info, account, counts, conn);
         }
         if !batch.is_empty() {
             conns.send_interest(slot, &batch);
@@ -96,26 +97,23 @@ impl Gateways {
         let Some(counts) = self.interest.get(account_id as usize) else { return };
         for &slot in &self.inbound {
             let mut batch = Vec::new();
-            push_account(&mut batch, &self.info, account, counts, is_natsfleet(conns, slot));
+            conns.get(slot).into_iter().for_each(|conn| push_account(&mut batch, &self.info, account, counts, conn));
             conns.send_interest(slot, &batch);
         }
     }
 }
 
-fn is_natsfleet(conns: &Connections, slot: u32) -> bool {
-    conns.get(slot).is_some_and(|conn| conn.admission.natsfleet)
-}
-
-/// Whether only natsfleet gateways receive this interest.
-fn is_extension(account: &Account, subject: &[u8], queue: Option<&[u8]>) -> bool {
-    queue == Some(THROTTLE_QUEUE) || account.subject_scope(subject).is_internal()
+/// Only natsfleet gateways receive throttles, claims and internal interest.
+fn accepts_interest(conn: &Conn, account: &Account, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    let is_extension = queue == Some(THROTTLE_QUEUE) || account.subject_scope(subject).is_internal();
+    (conn.admission.natsfleet || !is_extension) && (conn.follows_claims() || !is_claim(queue))
 }
 
 /// Encodes an account's plain interest between the start and complete commands.
-fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>, natsfleet: bool) {
+fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>, conn: &Conn) {
     push_command(out, info, START, &account.name);
     for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-        if queue.is_none() && (natsfleet || !is_extension(account, subject, queue)) {
+        if queue.is_none() && accepts_interest(conn, account, subject, queue) {
             push_interest(out, &account.name, subject, None, true);
         }
     }

@@ -15,7 +15,7 @@ use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
 use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
-use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
+use crate::subjects::reserved::{is_router_queue, SubjectScope};
 
 impl Leafnodes {
     /// Propagates a change of `delta` in the interest of `owner` to the account's leafnode connections.
@@ -31,7 +31,7 @@ impl Leafnodes {
         let Some(account) = accounts.get(account_id).filter(|_| !slots.is_empty()) else {
             return;
         };
-        if queue == Some(THROTTLE_QUEUE) {
+        if queue.is_some_and(is_router_queue) {
             return;
         }
         let system = account.system;
@@ -131,7 +131,9 @@ impl Leafnodes {
             let known: &mut u32 = table.entry(interest_key(subject, queue).into()).or_default();
             *known = known.saturating_add(count);
         };
-        for (_, sub) in subs.iter().filter(|(_, sub)| !sub.draining && sub.queue.as_deref() != Some(THROTTLE_QUEUE)) {
+        for (_, sub) in
+            subs.iter().filter(|(_, sub)| !sub.draining && !sub.queue.as_deref().is_some_and(is_router_queue))
+        {
             let Some(owner) = InterestOwner::of(conns, sub) else { continue };
             let count = sub.weight.max(1);
             if sub.account == account_id {

@@ -52,7 +52,10 @@ impl Engine {
                         self.conns.trace_packet(slot, Direction::In, input);
                     }
                     at += used;
-                    self.handle_packet(slot, cid, packet, now_ns)
+                    match is_rate_limited && self.was_answered_early(slot, used, matches!(packet, Packet::Ping)) {
+                        true => Ok(()),
+                        false => self.handle_packet(slot, cid, packet, now_ns),
+                    }
                 }
                 Decoded::Incomplete(bytes) => break bytes,
                 Decoded::Error(error) => Err(error),

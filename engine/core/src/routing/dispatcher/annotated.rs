@@ -1,18 +1,17 @@
-//! The slow path for messages whose headers differ by receiver: traced messages, JetStream API requests and
-//! the messages of accounts that restrict reads.
+//! The slow path for messages whose headers differ by receiver: traced messages, JetStream API requests, messages with
+//! marks and the messages of accounts that restrict reads.
 
 use crate::connections::{Conn, LINK_PENDING_MAX};
 use crate::protocol::requester_header::{with_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::{remove_header, set_header, with_trace_disabled, DESTINATION, HOP};
 use crate::protocol::{ConnKind, Message};
-use crate::role_link::api_claims::{leads_to_node, Recipients};
+use crate::role_link::api_interest::leads_to_node;
 use crate::role_link::stream_input::{Record, KIND_BITS, PUBLISH};
 use crate::role_link::trace::{TraceContext, TraceControl, TRACED_PUBLISH};
 use crate::routing::dispatcher::restricted::{may_receive, with_reader};
 use crate::routing::dispatcher::{delivered_subject, Dispatcher};
 use crate::routing::forwarding_rules::{can_forward, is_permitted};
 use crate::routing::MessageTrace;
-use crate::subjects::reserved::SOLE_RECIPIENT;
 use crate::subjects::sublist::{MatchResult, PeerTarget, Target};
 
 pub(super) const NO_ECHO: &str = "Not delivered because of no echo";
@@ -56,13 +55,10 @@ impl Dispatcher<'_> {
             return self.forward(message, prefix, peer, queues);
         }
         let is_same_subject = arguments(prefix).next_back() == Some(message.subject);
-        let is_for_node = self.requester.is_some() && is_same_subject && leads_to_node(conn.kind);
-        let is_sole = match self.jetstream.api_recipients() {
-            Recipients::Only(slot) if is_for_node && slot == peer.conn => true,
-            Recipients::Only(_) | Recipients::Nobody if is_for_node => return false,
-            _ => false,
-        };
-        let queues = queues.chain(is_sole.then_some(SOLE_RECIPIENT));
+        if is_same_subject && leads_to_node(conn.kind) && self.marks.is_some_and(|marks| marks.skips_nodes) {
+            return false;
+        }
+        let queues = queues.map(|queue| -> &[u8] { queue }).chain(self.marks.and_then(|marks| marks.listed_for(conn)));
         let mut headers = message.parts().0.to_vec();
         if self.check.as_deref_mut().is_some_and(|check| !may_receive(check, peer.conn, conn)) {
             return false;

@@ -2,19 +2,22 @@
 //! tail taken directly from the input.
 
 mod annotated;
+mod marks;
 mod mqtt;
 mod remote;
 mod restricted;
 
+pub(crate) use self::marks::CopyMarks;
 use crate::cluster::Leafnodes;
 use crate::collections::hash::Rng;
 use crate::collections::slab::Slab;
 use crate::connections::{
-    is_blocked, push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions,
-    LINK_PENDING_MAX, YIELD_BYTES,
+    blocked_bytes, is_blocked, push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub,
+    Subscriptions, LINK_PENDING_MAX, YIELD_BYTES,
 };
 use crate::imports::headers_for_stream;
 use crate::monitoring::{Direction, Event, EventQueue, ServerTraffic};
+use crate::protocol::claim::Mark;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
 use crate::protocol::{lists_queue, ConnKind, Message};
@@ -28,7 +31,7 @@ use crate::routing::forwarding_rules::{
 use crate::routing::message_trace::MessageTrace;
 use crate::routing::ReadCheck;
 use crate::settings::Settings;
-use crate::subjects::reserved::{is_delivery, SOLE_RECIPIENT};
+use crate::subjects::reserved::is_delivery;
 use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
 
 /// Delivers one message to the receivers in its match result.
@@ -48,9 +51,16 @@ pub(crate) struct Dispatcher<'a> {
     requester: Option<&'a [u8]>,
     /// Set in an account that restricts stream reads.
     check: Option<&'a mut ReadCheck>,
+    /// Set if a router has decided on the leaders that get the message.
+    marks: Option<&'a CopyMarks>,
     /// The counters of the message's account.
     server_traffic: &'a mut ServerTraffic,
     outcome: FanOut,
+}
+
+/// Whether a filter, such as `>` or `_INBOX.>`, is too wide to be one client's inbox.
+fn is_observer(filter: &[u8]) -> bool {
+    filter.ends_with(b">") && filter.iter().filter(|&&byte| byte == b'.').count() < 2
 }
 
 impl<'a> Dispatcher<'a> {
@@ -80,14 +90,20 @@ impl<'a> Dispatcher<'a> {
             tracing,
             requester: None,
             check: None,
+            marks: None,
             server_traffic,
             outcome: FanOut::default(),
         }
     }
 
     #[inline]
-    pub(crate) fn on_behalf_of(self, requester: Option<&'a [u8]>, check: Option<&'a mut ReadCheck>) -> Self {
-        Self { requester, check, ..self }
+    pub(crate) fn on_behalf_of(
+        self,
+        requester: Option<&'a [u8]>,
+        check: Option<&'a mut ReadCheck>,
+        marks: Option<&'a CopyMarks>,
+    ) -> Self {
+        Self { requester, check, marks, ..self }
     }
 
     /// Delivers `local` to local subscribers and `message` to other servers.
@@ -128,7 +144,7 @@ impl<'a> Dispatcher<'a> {
                     if plain { 0 } else { self.conns.get(peer.conn).map_or(0, |conn| marks_for(message, conn)) };
                 let queues = queues.chain(std::iter::repeat_n(REROUTED, marks));
                 let prefix = matched.peer_prefix(peer);
-                let is_annotated = self.tracing.is_some() || self.requester.is_some() || self.check.is_some();
+                let is_annotated = self.tracing.is_some() || self.marks.is_some() || self.check.is_some();
                 delivered += u64::from(match is_annotated {
                     true => self.forward_annotated(message, prefix, peer, queues),
                     false => self.forward(message, prefix, peer, queues),
@@ -263,6 +279,19 @@ impl<'a> Dispatcher<'a> {
         }
         conn.remember_gateway_reply(message);
         self.output.ensure_buffer(&mut conn.out);
+        // An observer, or one member of a queue group, must not hold the consumer for all others.
+        if delivery.is_some()
+            && conn.pending() > blocked_bytes(conn, self.settings)
+            && message.from_kind.is_server()
+            && sub.queue.is_none()
+            && !is_observer(&sub.subject)
+        {
+            conn.is_paced = true;
+            self.output.record_blocked_delivery(message, target.conn);
+        }
+        if let Some(unanswered) = &mut conn.unanswered {
+            unanswered.on_delivery(message.subject);
+        }
         let unwrapped = delivery.as_ref().map(|delivery| delivery.message(message));
         let message = unwrapped.as_ref().unwrap_or(message);
         let prefix =
@@ -313,6 +342,10 @@ impl<'a> Dispatcher<'a> {
     fn deliver_internal(&mut self, message: &Message<'_>, matched: &MatchResult, target: &Target) {
         let Some(sub) = self.subs.get(target.sub) else { return };
         let tag = parse_tag(&sub.sid);
+        let marks = message.queue_filter.filter(|_| message.from_kind == ConnKind::Router).unwrap_or(b"");
+        if !marks.is_empty() && !marks::admits(marks, tag) {
+            return;
+        }
         let subject = delivered_subject(matched, target, sub);
         // Internal subscribers have no reply map and respond to the `_GR_.` subject directly.
         let reply = if message.gateway_reply.is_empty() || is_delivery(message.reply) {
@@ -341,7 +374,7 @@ impl<'a> Dispatcher<'a> {
         }
         let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
         if tag == REQUEST_TAG && kind == ConnKind::Streams {
-            let is_sole = message.queue_filter.is_some_and(|queues| lists_queue(queues, SOLE_RECIPIENT));
+            let is_sole = Mark::all_in(marks).any(|mark| matches!(mark, Mark::Ask(_)));
             let request = Record {
                 tag: if is_sole { SOLE_API_READ } else { API_READ },
                 subject,
@@ -349,7 +382,7 @@ impl<'a> Dispatcher<'a> {
                 headers: &headers,
                 payload,
             };
-            return self.router.admit_api_request(account, &request, self.events, message.now_ns);
+            return self.router.admit_api_request(account, &request, self.events);
         }
         self.events.push(Event::Delivery {
             tag,

@@ -3,9 +3,11 @@
 mod explain;
 mod remote;
 
+pub(crate) use self::remote::add_peer;
 use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
 use crate::connections::{Connections, Sub, Subscriptions};
+use crate::protocol::claim::is_claim;
 use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{confine_to_meta_group, shares_meta_group};
 use crate::role_link::watches::Destination;
@@ -46,8 +48,8 @@ impl Matcher<'_> {
     fn is_for_own_cluster(&self, account_id: u32, subject: &[u8]) -> bool {
         let Some(account) = self.accounts.get(account_id) else { return false };
         let is_jetstream = |sub: &Sub| {
-            let conn =
-                self.conns.get(sub.conn).filter(|_| sub.origin.is_none() && is_jetstream_subscription(&sub.subject));
+            let is_served = sub.origin.is_none() && !is_claim(sub.queue.as_deref());
+            let conn = self.conns.get(sub.conn).filter(|_| is_served && is_jetstream_subscription(&sub.subject));
             conn.is_some_and(|conn| {
                 conn.kind == ConnKind::JetStream || conn.admission.jetstream || shares_meta_group(self.conns, sub.conn)
             })
@@ -71,6 +73,7 @@ impl Matcher<'_> {
         account.sublist.for_each_match(subject, |found| {
             for &sub in found {
                 match self.subs.get(sub).filter(|entry| self.may_receive(matched.scope, entry)) {
+                    Some(entry) if is_claim(entry.queue.as_deref()) => {}
                     Some(entry) if entry.weight == 0 => add_target(matched, subject, sub, entry),
                     Some(entry) => self.add_remote_interest((account, subject), entry, matched, |_| true),
                     None => {}

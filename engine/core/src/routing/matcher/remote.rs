@@ -2,6 +2,7 @@
 
 use crate::accounts::Account;
 use crate::connections::{Conn, Sub};
+use crate::protocol::claim::{is_claim, GroupKey};
 use crate::protocol::{ConnKind, GatewayReply, GATEWAY_REPLY_PREFIX};
 use crate::routing::matcher::{queue_group_mut, Matcher};
 use crate::subjects::reserved::THROTTLE_QUEUE;
@@ -71,7 +72,9 @@ impl Matcher<'_> {
     ) {
         let Some(account) = self.accounts.get(account_id) else { return };
         account.sublist.for_each_match(subject, |found| {
-            for entry in found.iter().filter_map(|&sub| self.subs.get(sub)) {
+            for entry in
+                found.iter().filter_map(|&sub| self.subs.get(sub)).filter(|sub| !is_claim(sub.queue.as_deref()))
+            {
                 self.add_remote_interest((account, subject), entry, matched, &accepts_kind);
             }
         });
@@ -90,6 +93,9 @@ impl Matcher<'_> {
         let Some(conn) = conn.filter(|conn| !conn.denies_export(matched.scope, subject)) else { return };
         if entry.queue.as_deref() == Some(THROTTLE_QUEUE) {
             matched.throttled = true;
+        } else if conn.owns_placeholders {
+            let group = entry.sid.first_chunk().map(|key| GroupKey(u64::from_le_bytes(*key)));
+            matched.awaited.extend(group.filter(|group| !matched.awaited.contains(group)));
         } else if entry.draining {
             let at = peer_index(matched, (entry.conn, conn), (&account.name, subject));
             if let Some(peer) = matched.peers.get_mut(at) {

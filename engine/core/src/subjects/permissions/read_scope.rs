@@ -42,7 +42,7 @@ impl<'a> ReadScope<'a> {
     }
 
     /// Returns the block with the header appended.
-    pub(crate) fn append_to(self, block: &[u8]) -> Vec<u8> {
+    pub fn append_to(self, block: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         set_header(block, NAME, self.0, &mut out);
         out

@@ -9,6 +9,7 @@ use std::hash::BuildHasher;
 
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::collections::slab::Slab;
+use crate::protocol::claim::GroupKey;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::SubjectScope;
 
@@ -97,6 +98,8 @@ pub struct MatchResult {
     pub may_read: bool,
     /// A stream that stores this subject is backlogged, so publishers must be throttled.
     pub throttled: bool,
+    /// The groups whose streams take the subject and are waiting for a leader.
+    pub(crate) awaited: Vec<GroupKey>,
 }
 
 impl MatchResult {
@@ -110,8 +113,13 @@ impl MatchResult {
 
     /// Returns true if there is any receiver other than plain subscriptions of the connection in `slot`.
     pub fn has_receivers_besides(&self, slot: u32) -> bool {
-        let plain = self.plain.iter().any(|target| target.conn != slot);
-        plain || !self.queues.is_empty() || !self.peers.is_empty() || !self.services.is_empty()
+        self.plain.iter().any(|target| target.conn != slot) || self.has_indirect_receivers()
+    }
+
+    /// Returns true if there is any receiver other than plain subscriptions.
+    #[inline]
+    pub fn has_indirect_receivers(&self) -> bool {
+        !(self.queues.is_empty() && self.peers.is_empty() && self.services.is_empty() && self.awaited.is_empty())
     }
 
     /// Returns the precomputed frame prefix for `target`.
@@ -144,12 +152,13 @@ impl MatchResult {
         self.peers.clear();
         self.prefixes.clear();
         self.services.clear();
+        self.awaited.clear();
         self.throttled = false;
     }
 
     /// Returns true if there are no receivers.
     pub fn is_empty(&self) -> bool {
-        self.plain.is_empty() && self.queues.is_empty() && self.peers.is_empty() && self.services.is_empty()
+        self.plain.is_empty() && !self.has_indirect_receivers()
     }
 }
 

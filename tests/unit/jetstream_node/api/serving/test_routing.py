@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from services.jetstream_node.api.serving import routing
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
-from services.jetstream_node.api.serving.routing import RequestRouter
-from services.jetstream_node.cluster.leaders import LeaderTracker, Transferee
+from services.jetstream_node.api.serving.routing import RequestRouter, Route
+from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
@@ -20,29 +20,30 @@ from services.shared.engine.operations import META
 LOCAL, PEER = 1, 2
 
 
-def test_step_down_belongs_to_the_leader_at_its_arrival() -> None:
-    leaders = LeaderTracker(LOCAL)
-    router = RequestRouter(Mock(), leaders, Mock(), Mock())
-    step_down, info = (ApiDispatcher(ENDPOINTS).find(name.split("."))[0] for name in ("META.LEADER.STEPDOWN", "INFO"))
-    for leader, is_for_peer in ((0, False), (PEER, True), (LOCAL, False)):
-        leaders.update(META, leader, term=1)
-        assert router.is_step_down_of_peer(Mock(), step_down, ()) == is_for_peer
-        assert not router.is_step_down_of_peer(Mock(), info, ())
+def make_info_call(stream, *, is_sole: bool):
+    endpoint, args = ApiDispatcher(ENDPOINTS).find(["STREAM", "INFO", "S"])
+    return Mock(account=Mock(streams={"S": stream}), endpoint=endpoint, args=args, is_sole=is_sole)
 
 
-@pytest.mark.parametrize("successor", [0, PEER], ids=["left the group", "transferred leadership"])
-@pytest.mark.parametrize("is_removed", [False, True], ids=["replica present", "replica removed"])
-def test_former_leader_hands_off_requests_after_the_move_has_ended(successor: int, is_removed: bool) -> None:
+@pytest.mark.parametrize(
+    ("leader", "is_sole", "route"),
+    [
+        (LOCAL, True, Route.UNDECIDED),
+        (PEER, True, Route.ELSEWHERE),
+        (0, True, Route.ELSEWHERE),
+        (0, False, Route.UNDECIDED),
+    ],
+    ids=["leader", "follower", "the router waits for the election", "every node waits for the election"],
+)
+def test_only_the_leader_keeps_a_request_that_no_other_node_has(leader: int, is_sole: bool, route: Route) -> None:
     leaders = LeaderTracker(LOCAL)
-    router = RequestRouter(Mock(), leaders, Mock(), Mock())
-    account = Mock(streams={"S": Mock(group=7, assignment=Mock(peers=(PEER,), hosts=(PEER,)))})
-    info, args = ApiDispatcher(ENDPOINTS).find(["STREAM", "INFO", "S"])
-    leaders.update(7, LOCAL, term=4)
-    leaders.update(7, successor, term=5 if successor else 4)
-    if is_removed:
-        leaders.forget(7)
-    assert router.transferees(account, info, args) == [Transferee(PEER, 5)]
-    assert router.is_transferring(account, info, args)
+    router = RequestRouter(Mock(), leaders, Mock(), Mock(conflict=""))
+    router.on_caught_up()
+    leaders.update(7, leader, term=4)
+    call = make_info_call(Mock(group=7, assignment=Mock(hosts=(LOCAL, PEER))), is_sole=is_sole)
+    assert router.route(call) is route
+    leaders.begin_transfer(7)
+    assert router.route(call) is (Route.ELSEWHERE if is_sole else route)
 
 
 async def test_request_is_left_to_others_if_the_stream_moves_before_it_is_served(autojump_clock) -> None:
@@ -52,7 +53,7 @@ async def test_request_is_left_to_others_if_the_stream_moves_before_it_is_served
     )
     leaders.update(1, LOCAL, term=4)
     stream = Mock(group=1, assignment=machine.by_group[1])
-    reconciler = Reconciler(machine, Mock(), Mock(), lifecycle=Mock(), leaders=leaders, log=Mock())
+    reconciler = Reconciler(machine, Mock(), Mock(), lifecycle=Mock(), claims=Mock(), leaders=leaders, log=Mock())
     router = RequestRouter(Mock(), leaders, reconciler, Mock(conflict=""))
     router.on_caught_up()
 
@@ -65,8 +66,7 @@ async def test_request_is_left_to_others_if_the_stream_moves_before_it_is_served
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(move)
-        info, args = ApiDispatcher(ENDPOINTS).find(["STREAM", "INFO", "S"])
-        assert not await router.should_handle(Mock(streams={"S": stream}), info, args)
+        assert not await router.should_handle(make_info_call(stream, is_sole=True))
     assert trio.current_time() == 0
 
 

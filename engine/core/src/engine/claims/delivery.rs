@@ -1,0 +1,320 @@
+//! Sends a message to the leader of its group, now or when that group has one again.
+//!
+//! The first router decides. The leader's copy has a mark that keeps it from all subscribers, and the other copies have
+//! one that keeps them from the leader, so the message arrives once although the routers learn of a leader at different
+//! times.
+
+use std::sync::LazyLock;
+
+use crate::claims::{Admitted, Holder, Leader, WaitingMessage};
+use crate::engine::Engine;
+use crate::protocol::claim::{GroupKey, Mark, API_CLAIM_SUBJECT};
+use crate::protocol::error_codes::ErrorCode;
+use crate::protocol::requester_header::{with_requester, without_requester, SYSTEM_COPY};
+use crate::protocol::trace_headers::with_trace_disabled;
+use crate::protocol::{ConnKind, Message};
+use crate::role_link::api_gate::unavailable_response;
+use crate::role_link::api_interest::{ApiInterest, LOCAL_API_PREFIX};
+use crate::role_link::api_subject::{ApiSubject, ApiTarget};
+use crate::role_link::supercluster::shares_meta_group;
+use crate::routing::{add_peer, CopyMarks, Dispatcher};
+use crate::subjects::permissions::ReadScope;
+use crate::subjects::reserved::{is_api, is_delivery, may_be_stream_output};
+use crate::subjects::sublist::MatchResult;
+
+const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
+/// Clients repeat a publish that has no responders, and would thereby store it after later ones.
+static PUBLISH_ERROR: LazyLock<String> =
+    LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::Unavailable.to_json()));
+
+/// Why a message has not reached a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    NoLeader,
+    TooManyWaiting,
+    /// The stream no longer takes its subject.
+    NoReceiver,
+}
+
+#[derive(Debug)]
+pub(super) struct Refusal {
+    message: WaitingMessage,
+    cause: Cause,
+    now_ns: u64,
+}
+
+impl Engine {
+    /// Like `dispatch`, for an API request, a message with marks, or one for a stream that awaits its leader.
+    #[cold]
+    pub(in crate::engine) fn dispatch_claimed(
+        &mut self,
+        local: &Message<'_>,
+        message: &Message<'_>,
+        match_id: u32,
+        requester: Option<&[u8]>,
+    ) -> (u64, bool) {
+        let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
+        let mut marks: Vec<Mark> = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b"")).collect();
+        let decided = self.choose_leaders(message, match_id, requester, &marks);
+        for &(mark, leader) in &decided {
+            self.with_leaders_headers(message, requester, leader, |engine, message| {
+                engine.send_or_wait(message, mark, leader)
+            });
+            marks.push(if let Mark::For(group) = mark { Mark::Not(group) } else { Mark::Asked });
+        }
+        let is_answered = marks.contains(&Mark::Asked) || (requester == Some(SYSTEM_COPY) && self.has_meta_claim());
+        let skips_nodes = is_answered && self.is_unwatched(message.account, message.subject);
+        self.claims.marks = Some(CopyMarks::new(&marks, skips_nodes));
+        let (receivers, has_services) = self.dispatch(local, message, match_id, requester);
+        self.claims.marks = None;
+        (receivers + decided.len() as u64, has_services)
+    }
+
+    /// Returns the leaders to which this router must take a message, each with the mark of its copy.
+    fn choose_leaders(
+        &self,
+        message: &Message<'_>,
+        match_id: u32,
+        requester: Option<&[u8]>,
+        marks: &[Mark],
+    ) -> Vec<(Mark, Leader)> {
+        // A hub, or a route that follows no claims, sends a copy to each node itself.
+        let is_first = match message.from_kind {
+            ConnKind::Route | ConnKind::LeafHub => false,
+            ConnKind::GatewayIn => !self.has_followed_claims(message.from),
+            _ => true,
+        };
+        let is_sent = self.tracing.as_ref().is_none_or(|tracing| !tracing.trace_only);
+        let matched = self.accounts.get(message.account).and_then(|account| account.match_cache.get(match_id));
+        let Some(matched) = matched.filter(|_| is_first && is_sent) else { return Vec::new() };
+        // A gateway also sends a copy to each other cluster.
+        let is_from_gateway = message.from_kind.is_gateway();
+        let must_wait = |group: &GroupKey| {
+            let is_remote = self.claims.table.suspension(*group).is_some_and(|each| each.former.kind.is_gateway());
+            !(marks.contains(&Mark::Not(*group)) || is_from_gateway && is_remote)
+        };
+        let waits = matched.awaited.iter().copied().filter(must_wait);
+        let mut leaders: Vec<_> = waits.map(|group| (Mark::For(group), Leader::Awaited(group))).collect();
+        let has_other_clusters = || self.gateways.outbound().iter().any(|&slot| shares_meta_group(&self.conns, slot));
+        let is_request = requester.is_some_and(|requester| requester != SYSTEM_COPY) && !marks.contains(&Mark::Asked);
+        if is_request && !(is_from_gateway && has_other_clusters()) {
+            leaders.extend(self.api_leader(message, matched).map(|leader| match leader {
+                Leader::Behind(holder) => (Mark::Ask(holder.claim.group), leader),
+                Leader::Awaited(group) => (Mark::Ask(group), leader),
+            }));
+        }
+        leaders
+    }
+
+    /// Returns the leader that answers a request. Without one, every jetstream_node gets it.
+    fn api_leader(&self, message: &Message<'_>, matched: &MatchResult) -> Option<Leader> {
+        let request = ApiSubject::parse(message.subject).filter(|request| request.prefix == LOCAL_API_PREFIX)?;
+        let of_stream = || {
+            let subject = [API_CLAIM_SUBJECT, b".", request.stream].concat();
+            self.claims.table.leader_for(message.account, &subject, |holder| self.is_usable(holder))
+        };
+        let leader = match request.target {
+            ApiTarget::EveryNode => None,
+            ApiTarget::Account | ApiTarget::Other => self.meta_leader(),
+            _ => of_stream().or_else(|| self.meta_leader()),
+        };
+        // Permissions may keep the request from that node, or it may leave the API to a hub.
+        leader.filter(|leader| match *leader {
+            Leader::Behind(holder) => {
+                let slot = self.carrier(holder, message.account);
+                matched.peers.iter().any(|peer| Some(peer.conn) == slot && peer.plain)
+            }
+            Leader::Awaited(_) => matched.peers.iter().any(|peer| peer.plain && !peer.kind.is_leaf()),
+        })
+    }
+
+    fn meta_leader(&self) -> Option<Leader> {
+        self.claims.table.leader_for(self.server.system_account?, API_CLAIM_SUBJECT, |holder| self.is_usable(holder))
+    }
+
+    pub(in crate::engine) fn has_meta_claim(&self) -> bool {
+        self.meta_leader().is_some()
+    }
+
+    /// A node that has fallen silent cannot withdraw its claims.
+    fn is_usable(&self, holder: &Holder) -> bool {
+        let system = self.server.system_account.and_then(|system| self.accounts.get(system));
+        let interest = ApiInterest { conns: &self.conns, subs: &self.subs };
+        let is_silent =
+            system.is_some_and(|system| interest.is_silent(system, self.jetstream.slot(), holder.claim.node));
+        !is_silent && self.follows_claims_of(holder)
+    }
+
+    /// Returns whether nothing but the API of jetstream_nodes would receive a request over a route or the role link.
+    pub(in crate::engine) fn is_unwatched(&self, account: u32, subject: &[u8]) -> bool {
+        let interest = ApiInterest { conns: &self.conns, subs: &self.subs };
+        self.tracing.is_none() && self.accounts.get(account).is_some_and(|each| interest.is_unwatched(each, subject))
+    }
+
+    /// Calls `action` with the message as the leader must get it: with its sender's identity and permissions, and untraced.
+    fn with_leaders_headers(
+        &mut self,
+        message: &Message<'_>,
+        requester: Option<&[u8]>,
+        leader: Leader,
+        action: impl FnOnce(&mut Self, &Message<'_>),
+    ) {
+        let (block, payload) = message.parts();
+        let slot = match leader {
+            Leader::Behind(holder) => Some(holder.slot),
+            Leader::Awaited(_) => self.routes.peers().iter().copied().find(|&slot| self.has_followed_claims(slot)),
+        };
+        let payload_max =
+            slot.and_then(|slot| self.conns.get(slot)).map_or(u64::MAX, |conn| conn.admission.payload_max);
+        let fits = |headers: &Vec<u8>| (headers.len() + payload.len()) as u64 <= payload_max;
+        let mut headers = if self.tracing.is_some() { with_trace_disabled(block) } else { block.to_vec() };
+        if let Some(reader) = self.reads.check.as_ref().and_then(|check| check.reader.as_deref()) {
+            let restricted = Some(ReadScope(reader).append_to(&headers)).filter(fits);
+            headers = restricted.unwrap_or_else(|| ReadScope::UNKNOWN.append_to(&headers));
+        }
+        if let Some(identified) = requester.map(|requester| with_requester(&headers, requester)).filter(fits) {
+            headers = identified;
+        }
+        match headers == block {
+            true => action(self, message),
+            false => message.with_headers(&headers, |message| action(self, message)),
+        }
+    }
+
+    /// Takes a copy that is addressed to a leader one step further. Returns false if the message is no such copy.
+    #[cold]
+    pub(in crate::engine) fn pass_to_leader(&mut self, message: &Message<'_>) -> bool {
+        let is_trusted = self.conns.get(message.from).is_some_and(|conn| conn.follows_claims());
+        let mut marks = Mark::all_in(message.queue_filter.filter(|_| is_trusted).unwrap_or(b""));
+        let Some((mark, group)) = marks.find_map(|mark| Some((mark, mark.addressee()?))) else { return false };
+        let holder = match message.from_kind {
+            // The sender has chosen this node, and a leader that hands over waits for such messages.
+            ConnKind::Route => {
+                self.jetstream.slot().into_iter().for_each(|link| self.send_copy(message, mark, link));
+                return true;
+            }
+            ConnKind::GatewayIn => self.claims.table.latest(group).filter(|holder| !holder.kind.is_gateway()),
+            _ => match self.claims.table.leader(group, |holder| self.is_usable(holder)) {
+                Some(Leader::Behind(holder)) => Some(holder),
+                Some(Leader::Awaited(_)) | None => None,
+            },
+        };
+        let open = holder.filter(|holder| self.conns.slot_of(holder.cid) == Some(holder.slot));
+        let reply_prefix = self.gateways.reply_prefix_for(&self.accounts, &self.subs, message).to_vec();
+        let message = Message { reply_prefix: &reply_prefix, ..*message };
+        self.send_or_wait(&message, mark, open.map_or(Leader::Awaited(group), Leader::Behind));
+        true
+    }
+
+    fn send_or_wait(&mut self, message: &Message<'_>, mark: Mark, leader: Leader) {
+        match leader {
+            Leader::Behind(holder) => match self.carrier(holder, message.account) {
+                Some(slot) => self.send_copy(message, mark, slot),
+                None => self.refuse(WaitingMessage::new(mark, message), Cause::NoLeader, message.now_ns),
+            },
+            Leader::Awaited(group) => match self.claims.table.enqueue(group, WaitingMessage::new(mark, message)) {
+                Admitted::Yes => {}
+                Admitted::Throttled => self.jetstream.throttle(&mut self.conns, message),
+                Admitted::No(refused) => self.refuse(refused, Cause::TooManyWaiting, message.now_ns),
+            },
+        }
+    }
+
+    /// Returns the connection that carries an account's messages to the holder of a claim.
+    fn carrier(&self, holder: Holder, account: u32) -> Option<u32> {
+        let pool_index = self.accounts.get(account)?.pool_index;
+        let conn = self.conns.get(holder.slot)?;
+        if conn.carries(account, pool_index) {
+            return Some(holder.slot);
+        }
+        let name = &conn.admission.remote.as_ref()?.name;
+        self.routes.peers().iter().copied().find(|&slot| {
+            self.conns.get(slot).is_some_and(|route| {
+                route.carries(account, pool_index) && route.admission.remote.as_ref().is_some_and(|to| to.name == *name)
+            })
+        })
+    }
+
+    /// Queues a leader's copy on a route, a gateway or the link to the jetstream_node.
+    fn send_copy(&mut self, message: &Message<'_>, mark: Mark, slot: u32) {
+        // The peer would close the connection on a message that has outgrown the limit.
+        if self.conns.get(slot).is_some_and(|conn| message.body.len() as u64 > conn.admission.payload_max) {
+            return match without_requester(message.parts().0) {
+                Some(headers) => message.with_headers(&headers, |message| self.send_copy(message, mark, slot)),
+                None => self.refuse(WaitingMessage::new(mark, message), Cause::NoLeader, message.now_ns),
+            };
+        }
+        let mut targets = MatchResult::default();
+        if matches!(mark, Mark::For(_)) && self.jetstream.slot() == Some(slot) {
+            // A stream import gives the message another account and subject.
+            targets.scope =
+                self.accounts.get(message.account).map(|to| to.subject_scope(message.subject)).unwrap_or_default();
+            self.matcher().add_all(message.account, message.subject, &mut targets);
+            targets.peers.retain(|peer| peer.conn == slot);
+        } else if let Some((conn, account)) = self.conns.get(slot).zip(self.accounts.get(message.account)) {
+            if !conn.denies_export(account.subject_scope(message.subject), message.subject) {
+                add_peer(&mut targets, (slot, conn), (&account.name, message.subject), None);
+            }
+        }
+        if targets.peers.is_empty() {
+            return self.refuse(WaitingMessage::new(mark, message), Cause::NoReceiver, message.now_ns);
+        }
+        let Self { conns, accounts, subs, leafnodes, jetstream, router, line, .. } = self;
+        let Some(account) = accounts.get_mut(message.account) else { return };
+        let sent =
+            Dispatcher::new(conns, subs, leafnodes, jetstream, router, &mut None, line, &mut account.server_traffic)
+                .forward_marked(message, &targets, mark);
+        self.count_fan_out(message, &sent);
+    }
+
+    pub(super) fn forward_waiting(&mut self, waiting: WaitingMessage, holder: Holder, now_ns: u64) {
+        // The gateway that sent it may have given the other cluster a copy too.
+        if !(waiting.is_from_gateway && holder.kind.is_gateway()) {
+            let send = |message: &Message<'_>| self.send_or_wait(message, waiting.mark, Leader::Behind(holder));
+            waiting.with_message(u32::MAX, now_ns, send);
+        }
+    }
+
+    pub(super) fn redirect_to_meta_leader(&mut self, waiting: WaitingMessage, now_ns: u64) {
+        match (waiting.mark, self.meta_leader()) {
+            (Mark::Ask(group), Some(leader)) => {
+                let send = |message: &Message<'_>| self.send_or_wait(message, Mark::Ask(group.with_number(0)), leader);
+                waiting.with_message(u32::MAX, now_ns, send);
+            }
+            _ => self.refuse(waiting, Cause::NoReceiver, now_ns),
+        }
+    }
+
+    /// Has `run_deferred` tell the sender, because a response cannot be published in the middle of a dispatch.
+    pub(super) fn refuse(&mut self, message: WaitingMessage, cause: Cause, now_ns: u64) {
+        self.claims.refused.push(Refusal { message, cause, now_ns });
+    }
+
+    #[cold]
+    pub(in crate::engine) fn send_refusals(&mut self) {
+        for Refusal { message, cause, now_ns } in std::mem::take(&mut self.claims.refused) {
+            let dropped = match cause {
+                Cause::NoLeader => "a message because its stream has no leader",
+                Cause::TooManyWaiting => "a message because too many wait for the leader of its stream",
+                Cause::NoReceiver => "",
+            };
+            let is_request = matches!(message.mark, Mark::Ask(_));
+            // Any response to an ack would confirm it.
+            if may_be_stream_output(&message.reply) || (is_delivery(&message.subject) && cause != Cause::NoReceiver) {
+                if cause != Cause::NoReceiver {
+                    self.conns.report_drop(self.conns.internal_slot(), dropped, now_ns);
+                }
+                continue;
+            }
+            let (status, body) = match cause {
+                _ if is_request => (&b""[..], unavailable_response(&message.subject)),
+                Cause::NoReceiver => (NO_RESPONDERS, String::new()),
+                _ if is_api(&message.subject) => (LEADERSHIP_CHANGE, String::new()),
+                _ => (&b""[..], PUBLISH_ERROR.clone()),
+            };
+            let response = [status, body.as_bytes()].concat();
+            self.publish_internal(message.account, &message.reply, b"", status.len(), &response, now_ns);
+        }
+    }
+}

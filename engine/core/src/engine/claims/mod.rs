@@ -1,0 +1,203 @@
+//! Follows claims, suspends them, and keeps the interest of a group that has no leader (ADR-0059).
+
+mod delivery;
+
+use std::collections::BTreeMap;
+
+use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released, WaitingMessage};
+use crate::connections::{Admission, Sub};
+use crate::engine::Engine;
+use crate::protocol::claim::{Claim, GroupKey, API_CLAIM_SUBJECT};
+use crate::protocol::ConnKind;
+use crate::role_link::control::ClaimControl;
+use crate::role_link::supercluster::shares_meta_group;
+use crate::routing::CopyMarks;
+
+/// A router's state for finding leaders.
+#[derive(Debug, Default)]
+pub(super) struct ClaimState {
+    table: Claims,
+    flushes: Flushes,
+    /// Confirmed once this router has nothing left to forward.
+    forwarding_request: Option<FlushRequest>,
+    /// The owners of the placeholders for leaders in this cluster and in others. Their kinds decide who learns of them.
+    owners: [Option<u32>; 2],
+    /// Set while a message is dispatched whose copies have been decided.
+    pub marks: Option<CopyMarks>,
+    /// Messages whose senders are yet to get an error.
+    refused: Vec<delivery::Refusal>,
+}
+
+impl ClaimState {
+    #[inline]
+    pub fn has_refusals(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    pub fn next_due_ns(&self) -> Option<u64> {
+        self.table.next_due_ns()
+    }
+}
+
+impl Engine {
+    /// Handles a subscription that is a claim, and forwards the messages that have waited for it.
+    #[cold]
+    pub(super) fn add_claim(&mut self, sub_id: u32) {
+        let Some((sub, holder)) = self.subs.get(sub_id).and_then(|sub| Some((sub, self.holder_of(sub)?))) else {
+            return;
+        };
+        let accounts: Vec<u32> = self.claimed_filters(sub, holder).into_iter().map(|(account, _)| account).collect();
+        let api_subject = Some(&*sub.subject).filter(|subject| subject.starts_with(API_CLAIM_SUBJECT));
+        let Released { placeholders, messages } = self.claims.table.add(sub_id, holder, &accounts, api_subject);
+        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
+        let now_ns = self.conns.get(holder.slot).map_or(0, |conn| conn.last_in_ns);
+        self.jetstream.release_publishers_if(!messages.is_empty());
+        messages.into_iter().for_each(|message| self.forward_waiting(message, holder, now_ns));
+    }
+
+    #[cold]
+    pub(super) fn remove_claim(&mut self, sub_id: u32, sub: &Sub) {
+        if let Some(claim) = sub.queue.as_deref().and_then(Claim::parse) {
+            self.claims.table.remove(sub_id, claim.group);
+        }
+    }
+
+    fn holder_of(&self, sub: &Sub) -> Option<Holder> {
+        let conn = self.conns.get(sub.conn)?;
+        let claim = Claim::parse(sub.queue.as_deref()?)?;
+        Some(Holder { slot: sub.conn, cid: conn.admission.cid, kind: conn.kind, claim })
+    }
+
+    /// Returns the account and filter of a claim, and those that it has in the accounts whose streams it imports. Other
+    /// servers announce the latter as claims of their own.
+    fn claimed_filters(&self, sub: &Sub, holder: Holder) -> Vec<(u32, Vec<u8>)> {
+        let mut filters = vec![(sub.account, sub.subject.to_vec())];
+        if holder.kind == ConnKind::JetStream {
+            filters.extend(self.accounts.exporter_subjects(sub.account, &sub.subject));
+        }
+        filters
+    }
+
+    /// Whether the claims that arrive on a connection concern this router's meta group.
+    fn follows_claims_of(&self, holder: &Holder) -> bool {
+        holder.kind != ConnKind::GatewayOut || shares_meta_group(&self.conns, holder.slot)
+    }
+
+    /// Whether the sender on a connection follows this cluster's claims, so that its messages need not wait here.
+    fn has_followed_claims(&self, slot: u32) -> bool {
+        let Some(conn) = self.conns.get(slot) else { return false };
+        let is_shared = |&outbound: &u32| {
+            self.conns.has_peer_hash(outbound, &conn.admission.peer_hash) && shares_meta_group(&self.conns, outbound)
+        };
+        conn.admission.claims && (conn.kind == ConnKind::Route || self.gateways.outbound().iter().any(is_shared))
+    }
+
+    /// Handles a `CTL` line about claims.
+    pub(super) fn handle_claim_control(&mut self, slot: u32, control: ClaimControl, now_ns: u64) {
+        let Some((cid, kind)) = self.conns.get(slot).map(|conn| (conn.admission.cid, conn.kind)) else { return };
+        match control {
+            ClaimControl::Done { id } if kind == ConnKind::Router => self.router.report_done(&mut self.conns, id),
+            ClaimControl::Done { id } => {
+                let request = self.claims.flushes.confirm(id, slot);
+                request.into_iter().for_each(|request| self.confirm(request));
+            }
+            ClaimControl::Suspend { id, group } => {
+                let is_own = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.conn == slot);
+                let subs = self.claims.table.subs_of(group).filter(is_own).collect();
+                self.suspend(kind, group, subs, (id != 0).then_some(FlushRequest { cid, id }));
+            }
+            ClaimControl::End { group } => self.end_group(group, now_ns),
+            ClaimControl::AwaitForwarding { id } => {
+                self.claims.forwarding_request = Some(FlushRequest { cid, id });
+                self.confirm_forwarding();
+            }
+        }
+    }
+
+    /// Suspends the claims of a connection that is closing.
+    pub(super) fn suspend_claims_of(&mut self, slot: u32) {
+        let Some(conn) = self.conns.get(slot).filter(|conn| conn.follows_claims()) else { return };
+        let (kind, mut by_group) = (conn.kind, BTreeMap::<GroupKey, Vec<u32>>::new());
+        for &sub in conn.subs.values() {
+            let claim = self.subs.get(sub).and_then(|sub| Claim::parse(sub.queue.as_deref()?));
+            if let Some(claim) = claim.filter(|claim| claim.is_replicated) {
+                by_group.entry(claim.group).or_default().push(sub);
+            }
+        }
+        by_group.into_iter().for_each(|(group, subs)| self.suspend(kind, group, subs, None));
+        self.claims.flushes.on_closed(slot).into_iter().for_each(|request| self.confirm(request));
+    }
+
+    /// Replaces the claims in `subs`, which one connection has, with placeholders. The routers that have learned of the
+    /// claims from this one do the same before they see them withdrawn.
+    fn suspend(&mut self, from: ConnKind, group: GroupKey, subs: Vec<u32>, request: Option<FlushRequest>) {
+        let routes = self.routes.peers().iter().filter(|_| from == ConnKind::JetStream);
+        let gateways = self.gateways.inbound().iter().filter(|_| !from.is_gateway());
+        let next: Vec<u32> = routes.chain(gateways).copied().filter(|&slot| self.has_followed_claims(slot)).collect();
+        let id = match request {
+            Some(request) if !next.is_empty() => self.claims.flushes.start(request, next.clone()),
+            _ => 0,
+        };
+        next.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Suspend { id, group }.encode()));
+        let holder = subs.first().and_then(|&sub| self.holder_of(self.subs.get(sub)?));
+        if let Some(holder) = holder.filter(|holder| self.follows_claims_of(holder)) {
+            if self.claims.table.suspend(holder) {
+                let claims = subs.iter().filter_map(|&sub| self.subs.get(sub));
+                let claims = claims.filter(|sub| !sub.subject.starts_with(API_CLAIM_SUBJECT));
+                let filters: Vec<_> = claims.flat_map(|sub| self.claimed_filters(sub, holder)).collect();
+                filters.into_iter().for_each(|(account, filter)| self.add_placeholder(holder, account, &filter));
+            }
+        }
+        subs.into_iter().for_each(|sub| self.remove_sub(sub));
+        request.filter(|_| next.is_empty()).into_iter().for_each(|request| self.confirm(request));
+    }
+
+    /// Adds interest that leafnodes, gateways and this node's other routers take for that of another server.
+    fn add_placeholder(&mut self, former: Holder, account: u32, filter: &[u8]) {
+        let kind = if former.kind.is_gateway() { ConnKind::GatewayOut } else { ConnKind::Route };
+        let [local, remote] = &mut self.claims.owners;
+        let owner = *if kind == ConnKind::Route { local } else { remote }.get_or_insert_with(|| {
+            let slot = self.conns.insert_pseudo(Admission { kind, ..Admission::default() });
+            self.conns.get_mut(slot).into_iter().for_each(|conn| conn.owns_placeholders = true);
+            slot
+        });
+        let group = former.claim.group;
+        let sid = [&group.0.to_le_bytes()[..], &account.to_le_bytes(), filter].concat();
+        if let Some(sub) = self.insert_remote_sub(owner, None, (account, filter, None), 1, sid) {
+            self.claims.table.add_placeholder(group, account, sub);
+        }
+    }
+
+    fn confirm(&mut self, FlushRequest { cid, id }: FlushRequest) {
+        if let Some(slot) = self.conns.slot_of(cid) {
+            self.conns.send(slot, &ClaimControl::Done { id }.encode());
+        }
+    }
+
+    fn confirm_forwarding(&mut self) {
+        if let Some(request) = self.claims.forwarding_request.take_if(|_| !self.claims.table.has_unforwarded()) {
+            self.confirm(request);
+        }
+    }
+
+    /// Stops waiting for the leader of a deleted stream. The meta leader answers the requests about it.
+    fn end_group(&mut self, group: GroupKey, now_ns: u64) {
+        let Released { placeholders, messages } = self.claims.table.end(group, now_ns);
+        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
+        self.jetstream.release_publishers_if(!messages.is_empty());
+        messages.into_iter().for_each(|message| self.redirect_to_meta_leader(message, now_ns));
+    }
+
+    pub(super) fn tick_claims(&mut self, now_ns: u64) {
+        if self.claims.next_due_ns().is_none_or(|due_ns| now_ns < due_ns) {
+            return;
+        }
+        let Released { placeholders, messages } = self.claims.table.expire(now_ns);
+        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
+        self.jetstream.release_publishers_if(!messages.is_empty());
+        let refuse = |message: WaitingMessage| self.refuse(message, delivery::Cause::NoLeader, now_ns);
+        messages.into_iter().for_each(refuse);
+        self.confirm_forwarding();
+        self.run_deferred();
+    }
+}

@@ -1,0 +1,92 @@
+//! Closes the clients of a server in lame duck mode, each at a moment when it awaits no response.
+
+use crate::connections::ANSWER_NS;
+use crate::engine::Engine;
+use crate::protocol::client::Publish;
+use crate::protocol::errors::CloseReason;
+use crate::subjects::reserved::{is_api, is_audited};
+
+/// A client that always has requests in flight is not read for up to this long, so that those are answered.
+const PAUSE_NS: u64 = 250_000_000;
+const POLL_NS: u64 = 20_000_000;
+
+#[derive(Debug, Clone, Copy)]
+struct Eviction {
+    slot: u32,
+    cid: u64,
+    pause_ns: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Evictions {
+    pending: Vec<Eviction>,
+    poll_ns: u64,
+}
+
+impl Evictions {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub fn next_due_ns(&self) -> Option<u64> {
+        (!self.is_empty()).then_some(self.poll_ns)
+    }
+}
+
+impl Engine {
+    /// Starts to note the requests of the present clients, for `close_when_answered`.
+    pub fn track_requests(&mut self) {
+        for cid in self.conns.client_ids(None) {
+            if let Some(conn) = self.conns.by_cid_mut(cid).filter(|conn| conn.mqtt.is_none()) {
+                conn.unanswered.get_or_insert_default();
+            }
+        }
+    }
+
+    /// Closes a client for the server's shutdown as soon as its requests have been answered.
+    pub fn close_when_answered(&mut self, cid: u64, now_ns: u64) {
+        if let Some(slot) = self.conns.slot_of(cid) {
+            self.evictions.pending.push(Eviction { slot, cid, pause_ns: now_ns + ANSWER_NS });
+            self.evictions.poll_ns = now_ns;
+        }
+    }
+
+    #[cold]
+    pub(super) fn note_request(&mut self, slot: u32, p: &Publish<'_>, now_ns: u64) {
+        // A pull request stays open for the client's return, and its messages do not name it.
+        let is_pull =
+            is_api(p.subject) && !is_audited(p.subject) && memchr::memmem::find(p.subject, b".MSG.NEXT.").is_some();
+        if let Some(unanswered) =
+            self.conns.get_mut(slot).and_then(|conn| conn.unanswered.as_mut()).filter(|_| !is_pull)
+        {
+            unanswered.on_request(p.reply, now_ns);
+        }
+    }
+
+    /// Closes the clients whose last response has just been queued, so that they see the end together with it.
+    #[cold]
+    pub(super) fn close_answered(&mut self) {
+        for eviction in std::mem::take(&mut self.evictions.pending) {
+            let conn = self.conns.get(eviction.slot).filter(|conn| conn.admission.cid == eviction.cid);
+            match conn.and_then(|conn| conn.unanswered.as_ref()).is_none_or(|unanswered| unanswered.is_empty()) {
+                true => self.close(eviction.cid, CloseReason::ServerShutdown, None),
+                false => self.evictions.pending.push(eviction),
+            }
+        }
+    }
+
+    pub(super) fn tick_evictions(&mut self, now_ns: u64) {
+        if self.evictions.next_due_ns().is_none_or(|due_ns| now_ns < due_ns) {
+            return;
+        }
+        self.evictions.poll_ns = now_ns + POLL_NS;
+        for Eviction { cid, pause_ns, .. } in &self.evictions.pending {
+            let Some(conn) = self.conns.by_cid_mut(*cid) else { continue };
+            conn.paused |= *pause_ns <= now_ns;
+            conn.unanswered.take_if(|_| pause_ns + PAUSE_NS <= now_ns);
+            conn.unanswered.iter_mut().for_each(|unanswered| unanswered.forget_lost(now_ns));
+        }
+        self.close_answered();
+    }
+}

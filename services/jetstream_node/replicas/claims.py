@@ -1,0 +1,179 @@
+"""Tells the routers which groups this node leads, so that messages and API requests find their leader (ADR-0059)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.subjects import iter_claimed_subjects
+from services.jetstream_node.transport.interest import InterestWatches
+from services.jetstream_node.transport.tags import CLAIM_TAG
+from services.shared.engine.messages import Message, Subscription
+from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import META
+from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
+
+CLAIMS_FORMAT: Final = 7
+"""No release that lacks claims can join a cluster with this stored format."""
+CONFIRM_TIMEOUT_S: Final = 1.0
+"""How long a node waits for the routers to confirm. One that hangs never does."""
+
+
+class Claims:
+    """Claims the groups that this node serves, as long as every node of the cluster can do the same."""
+
+    def __init__(
+        self,
+        worker: StreamWorker,
+        interest: InterestWatches,
+        registry: Registry,
+        leaders: LeaderTracker,
+        nodes: Membership,
+        machine: MetaStateMachine,
+        log: Logger,
+        *,
+        system: int | None,
+    ) -> None:
+        self._worker = worker
+        self._interest = interest
+        self._registry = registry
+        self._leaders = leaders
+        self._nodes = nodes
+        self._machine = machine
+        self._log = log
+        self._system = system
+        self._is_enabled = False
+        self._served: set[int] = set()
+        self._suspended: set[int] = set()
+        self._claims: dict[int, set[Subscription]] = {}
+        self._silent: set[Subscription] = set()
+
+    def offer(self, group: int) -> None:
+        """Claim a group whose subscriptions are complete."""
+        self._served.add(group)
+        self._check_enabled()
+        self.update(group)
+
+    def withdraw(self, group: int) -> None:
+        """End the claims of a group that no other node will take over."""
+        self._served.discard(group)
+        self.update(group)
+
+    def update(self, group: int) -> None:
+        """Bring the claims of a group in line with its assignment."""
+        is_wanted = self._is_enabled and group in self._served and group not in self._suspended
+        before, after = self._claims.pop(group, set()), self._list_claims(group) if is_wanted else []
+        if ended := before.difference(after):
+            self._worker.unsubscribe(list(ended))
+        if added := [claim for claim in after if claim not in before]:
+            self._worker.subscribe(added)
+        if after:
+            self._claims[group] = set(after)
+
+    def _list_claims(self, group: int) -> list[Subscription]:
+        """The claim of API requests comes first, so that routers release those together with the other messages."""
+        if group == META and self._system is not None:
+            number, subjects, is_replicated = self._system, [API_CLAIM], True
+        elif (registered := self._registry.by_group.get(group)) is not None:
+            account, stream = registered
+            number, subjects = account.number, [f"{API_CLAIM}.{stream.name}"]
+            if is_replicated := len(stream.assignment.hosts) > 1:
+                subjects += iter_claimed_subjects(account, stream, domain=self._nodes.local.domain)
+        else:
+            return []
+        term, node = self._leaders.term(group), self._leaders.local_id
+        queue = claim_queue(self._key(group), term=term, node=node, is_replicated=is_replicated)
+        return [Subscription(number, subject, CLAIM_TAG | group, queue) for subject in subjects]
+
+    def _key(self, group: int) -> int:
+        return (self._nodes.local.meta_id & 0xFFFF_FFFF) << 32 | group
+
+    def on_leader_change(self, group: int) -> None:
+        """Let the routers wait for the successor in a group that this node no longer leads."""
+        if not self._leaders.is_leader(group):
+            self.suspend_nowait(group)
+            self._served.discard(group)
+            self._suspended.discard(group)
+        elif group == META:
+            self.offer(META)
+
+    def on_deleted(self, group: int) -> None:
+        """Stop this node's router from waiting for the leader of a deleted stream."""
+        if self._is_enabled:
+            self._worker.end_claims(self._key(group))
+
+    def suspend_nowait(self, group: int, watch: int = 0) -> None:
+        """Have the routers keep a group's messages until `resume`, or until another node claims the group."""
+        self._suspended.add(group)
+        if group in self._claims:
+            self._worker.suspend_claims(self._key(group), watch)
+            self.update(group)
+
+    async def suspend(self, group: int) -> bool:
+        """Like `suspend_nowait`, but wait for the messages that are on their way. Return whether the group had claims."""
+        if group not in self._claims:
+            self.suspend_nowait(group)
+            return False
+        with trio.move_on_after(CONFIRM_TIMEOUT_S) as scope:
+            await self._interest.wait_confirmed(lambda watch: self.suspend_nowait(group, watch))
+        if scope.cancelled_caught:
+            self._log.warn(
+                f"JetStream: a router has not confirmed a change of leader within {CONFIRM_TIMEOUT_S:g} s; "
+                "the requests that it has already sent may time out"
+            )
+        return True
+
+    def resume(self, group: int) -> None:
+        """Claim a suspended group again."""
+        self._suspended.discard(group)
+        self.update(group)
+
+    async def wait_forwarded(self) -> None:
+        """Wait until this node's router has passed on the messages that waited for other leaders."""
+        if self._is_enabled:
+            with trio.move_on_after(CONFIRM_TIMEOUT_S):
+                await self._interest.wait_confirmed(self._worker.await_forwarding)
+
+    def forward(self, group: int, request: Message) -> None:
+        """Send an API request to the leader of a group, as soon as it has one."""
+        self._worker.forward_request(self._key(group), request)
+
+    def review(self) -> None:
+        """Follow the state of the other nodes. Call after each announcement, including this node's own."""
+        self._check_enabled()
+        if self._system is None:
+            return
+        peers = self._nodes.peers().values()
+        silent = {
+            Subscription(self._system, silent_node(peer.node_id), CLAIM_TAG)
+            for peer in peers
+            if self._is_enabled and not peer.is_leaving and not self._nodes.is_online(peer.node_id)
+        }
+        if silent != self._silent:
+            self._worker.unsubscribe(list(self._silent - silent))
+            self._worker.subscribe(list(silent - self._silent))
+            self._silent = silent
+
+    def _check_enabled(self) -> None:
+        if self._may_claim() == self._is_enabled:
+            return
+        self._is_enabled = not self._is_enabled
+        for group in self._served:
+            self.update(group)
+        for group in () if self._is_enabled else (META, *self._machine.by_group):
+            self._worker.end_claims(self._key(group))
+
+    def _may_claim(self) -> bool:
+        """A leader of an earlier release claims nothing, so the routers would wait for it in vain."""
+        nodes, members = self._nodes, self._machine.nodes
+        if self._system is None or len(members) < 2 or nodes.conflict:
+            return False
+        known = {**nodes.peers(), nodes.local.node_id: nodes.local}
+        is_finalized = self._machine.store_format >= CLAIMS_FORMAT
+        return all(known[node].follows_claims if node in known else is_finalized for node in members)

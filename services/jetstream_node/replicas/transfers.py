@@ -1,0 +1,113 @@
+"""Stops the input of a group whose leadership this node transfers, so that no request fails (ADR-0059)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.replicas.claims import Claims
+from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.shared.engine.operations import META, CompleteTransfer, TransferLeadership
+
+ACK_GRACE_S: Final = 0.05
+"""Without claims, clients get this long to ack the messages that have been delivered."""
+REQUESTS_TIMEOUT_S: Final = 0.3
+"""How long a transfer waits for the API requests that this node has accepted."""
+
+
+class _Transfer:
+    __slots__ = ("input_stopped", "scope")
+
+    def __init__(self) -> None:
+        self.input_stopped = trio.Event()
+        self.scope = trio.CancelScope()
+
+
+class LeaderTransfers:
+    """Prepares the transfers that the stream worker begins, whether the control plane has asked for them or not."""
+
+    def __init__(self, store: StreamStore, leaders: LeaderTracker, claims: Claims, lifecycle: StreamLifecycle) -> None:
+        self._store = store
+        self._leaders = leaders
+        self._claims = claims
+        self._lifecycle = lifecycle
+        self._preparing: dict[int, _Transfer] = {}
+        self._yielded: frozenset[int] = frozenset()
+
+    async def run(
+        self,
+        wait_requests: Callable[[int], Awaitable[None]],
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Run until cancelled. `wait_requests` waits until a group has no unanswered API request on this node."""
+        self._wait_requests = wait_requests
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await trio.sleep_forever()
+
+    def start(self, group: int, transferee: int) -> None:
+        """Start transferring leadership of a group. A `transferee` of 0 selects the most up-to-date follower."""
+        self._store.operate_nowait(TransferLeadership(group, transferee))
+
+    async def step_down(self, group: int, transferee: int) -> None:
+        """Like `start`, but return only when later requests go to the next leader."""
+        await self._store.operate(TransferLeadership(group, transferee))
+        if (transfer := self._preparing.get(group)) is not None:
+            await transfer.input_stopped.wait()
+
+    def on_change(self, group: int, *, is_active: bool) -> None:
+        """Prepare a transfer that has begun, or serve the group again after one has failed."""
+        self._cancel(group)
+        if is_active:
+            transfer = self._preparing[group] = _Transfer()
+            self._nursery.start_soon(self._prepare, group, transfer)
+        else:
+            self._leaders.end_transfer(group)
+            self._resume(group)
+
+    def on_leader_change(self, group: int) -> None:
+        if not self._leaders.is_leader(group):
+            self._cancel(group)
+
+    def _cancel(self, group: int) -> None:
+        if (transfer := self._preparing.pop(group, None)) is not None:
+            transfer.scope.cancel()
+            transfer.input_stopped.set()
+
+    async def _prepare(self, group: int, transfer: _Transfer) -> None:
+        if transfer.scope.cancel_called:
+            return
+        with transfer.scope:
+            was_claimed = await self._claims.suspend(group)
+            if not was_claimed and group != META:
+                await trio.sleep(ACK_GRACE_S)
+            # The servers that follow no claims now answer "no responders", after which clients try again.
+            self._lifecycle.drain(group)
+            transfer.input_stopped.set()
+            with trio.move_on_after(REQUESTS_TIMEOUT_S):
+                await self._wait_requests(group)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._leaders.begin_transfer(group)
+            self._store.operate_nowait(CompleteTransfer(group, forwards_pulls=was_claimed))
+
+    def yield_groups(self, groups: frozenset[int]) -> None:
+        """Leave the messages of exactly these groups to other nodes, without the worker's help.
+
+        A blocked worker cannot report that it has lost its leaderships, and the messages for it would pile up.
+        """
+        before, self._yielded = self._yielded, groups
+        for group in groups - before:
+            if self._leaders.is_leader(group):
+                self._claims.suspend_nowait(group)
+            self._lifecycle.drain(group)
+        for group in before - groups - self._preparing.keys():
+            self._resume(group)
+
+    def _resume(self, group: int) -> None:
+        if group not in self._yielded:
+            self._lifecycle.resume(group)
+            self._claims.resume(group)

@@ -1,0 +1,130 @@
+"""What a client has asked for is done, although the client is slow or reconnects, or the bucket is full or busy."""
+
+import json
+import signal
+
+import pytest
+
+from tests.durability.format_7_state import PURGE, fill_bucket
+from tests.durability.operated import RECOVERY_S, OperatedCluster
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import jetstream_client
+from tests.kit.monitoring import get
+from tests.kit.raw_client import raw_client
+from tests.kit.servers import ServerKind, expect_start_failure
+
+MINUTE_NS = 60 * 10**9
+
+
+def start(fleet, more=""):
+    fleet.start("n1", fleet.jetstream("n1") + more, monitoring=True)
+    return fleet["n1"]
+
+
+@pytest.mark.parametrize("returns_to", ["n1", "n2"])
+async def test_open_pull_survives_a_reconnect(fleet, returns_to):
+    cluster = OperatedCluster(fleet).start()
+    await cluster.seed("S", num_replicas=3)
+    async with cluster.client("n3") as js:
+        await js.create_consumer("S", "C", deliver_policy="new")
+
+        async def wait_for_pulls(count):
+            async def has_count():
+                return (await js.api("CONSUMER.INFO.S.C"))["num_waiting"] == count
+
+            await eventually(has_count)
+
+        async with raw_client(fleet["n1"]) as worker:
+            await (await worker.connect(headers=True)).subscribe("work")
+            await worker.publish(
+                "$JS.API.CONSUMER.MSG.NEXT.S.C", json.dumps({"expires": MINUTE_NS}).encode(), reply="work"
+            )
+            await wait_for_pulls(1)
+        await wait_for_pulls(0)
+        await js.publish("S.new", b"job")
+        async with raw_client(fleet[returns_to]) as worker:
+            await (await worker.connect(headers=True)).send(b"SUB work 1\r\n")
+            message = await worker.expect_message()
+        assert (message.payload, message.reply.split(".")[-5]) == (b"job", "1")
+
+
+async def test_large_pull_waits_for_its_reader(fleet):
+    server, count = start(fleet, 'max_pending: 32MB, write_deadline: "1s"'), 100
+    async with jetstream_client(server) as js, jetstream_client(server) as reader:
+        await js.create_stream("S")
+        await js.create_consumer("S", "C")
+        for _ in range(count):
+            await js.publish("S.a", b"x" * 1_000_000)
+        await reader.pull("S", "C", {"batch": count, "expires": MINUTE_NS})
+
+        async def is_held():
+            return "the client reads slowly" in (await get(server, "/why/stall?stream=S&consumer=C")).text
+
+        await eventually(is_held)
+        assert [int((await reader.next_delivery()).reply.split(".")[-4]) for _ in range(count)] == [
+            *range(1, count + 1)
+        ]
+    assert (await get(server, "/varz")).json()["slow_consumers"] == 0
+
+
+@pytest.mark.parametrize("history", [1, 2])
+async def test_listing_has_a_key_that_is_overwritten_before_its_delivery(fleet, history):
+    async with jetstream_client(start(fleet)) as js, raw_client(fleet["n1"]) as watcher:
+        await js.create_stream("S", max_msgs_per_subject=history)
+        for key in "abc":
+            await js.publish(f"S.{key}", b"old")
+        push = {"deliver_subject": "watch", "filter_subject": "S.>", "flow_control": True, "idle_heartbeat": MINUTE_NS}
+        created = await js.create_consumer("S", "C", deliver_policy="last_per_subject", ack_policy="none", **push)
+        for key in "aabb":
+            await js.publish(f"S.{key}", b"new")
+        await (await watcher.connect(headers=True)).send(b"SUB watch 1\r\n")
+        assert [(await watcher.expect_message()).subject for _ in range(created["num_pending"])] == [
+            "S.a",
+            "S.b",
+            "S.c",
+        ]
+        assert (await watcher.expect_message()).payload == b"new"
+
+
+@pytest.mark.parametrize(
+    ("history", "marker", "key", "is_accepted"),
+    [
+        (1, ["KV-Operation: DEL"], "a", True),
+        (5, PURGE, "a", True),
+        (5, ["KV-Operation: DEL"], "a", False),
+        (1, PURGE, "unknown", False),
+    ],
+    ids=["delete", "purge", "delete that only adds to the history", "purge of a missing key"],
+)
+async def test_full_bucket_accepts_a_marker_that_makes_room(fleet, history, marker, key, is_accepted):
+    async with jetstream_client(start(fleet)) as js:
+        await fill_bucket(js, max_msgs_per_subject=history)
+        assert ("error" not in await js.publish(f"FULL.{key}", b"", *marker)) == is_accepted
+        assert ("error" not in await js.publish("FULL.new", b"x" * 500)) == is_accepted
+        assert (await js.api("STREAM.MSG.GET.FULL", last_by_subj="FULL.b"))["message"]["seq"] == 2
+
+
+async def test_lame_duck_answers_a_client_before_it_closes_it(fleet):
+    server = start(fleet, 'lame_duck_grace_period: "1s", lame_duck_duration: "30s"')
+    async with raw_client(server) as idle, raw_client(server) as asker, raw_client(server) as service:
+        for client in (idle, asker, service):
+            await client.connect(protocol=1)
+        await asker.subscribe("answer")
+        await service.subscribe("question")
+        server.signal(signal.SIGUSR2)
+        for client in (idle, asker, service):
+            await client.expect_info(ldm=True)
+        # Each has an open request. The node has begun to close clients once the idle one is gone.
+        await asker.publish("question", reply="answer")
+        await service.expect_message()
+        await service.publish("nobody", reply="never")
+        await idle.expect_closed(within_s=RECOVERY_S)
+        await service.publish("answer", b"late")
+        assert (await asker.expect_message()).payload == b"late"
+        await asker.expect_closed(within_s=RECOVERY_S)
+
+
+def test_store_directory_that_is_a_file_is_named(tmp_path):
+    (tmp_path / "file").touch()
+    _, log = expect_start_failure(ServerKind.NATSFLEET, config=f'jetstream {{ store_dir: "{tmp_path / "file"}" }}')
+    assert "storage directory is not a directory" in log
