@@ -1,0 +1,1 @@
+"""Runs ordinary clients through step-downs, moves, scalings and rolling restarts, and counts what they notice."""
