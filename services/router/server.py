@@ -339,6 +339,7 @@ class Router:
         await evict_clients(
             core.engine, core.connect_handler.config, core.log, grace_ns=grace_ns, duration_ns=duration_ns
         )
+        await self._leafnodes.wait_moved()
         self._send(Finished())
 
     async def _release_sessions(self, timeout_ns: int) -> None:

@@ -547,6 +547,7 @@ impl FromPy for operations::Operation {
         "ChangeMembers" => fields!(value, Self::ChangeMembers { group, change_id, nodes }),
         "TransferLeadership" => fields!(value, Self::TransferLeadership { group, node }),
         "CompleteTransfer" => fields!(value, Self::CompleteTransfer { group, forwards_pulls }),
+        "ForwardGets" => fields!(value, Self::ForwardGets { group, account }),
         "ConfirmLeadership" => fields!(value, Self::ConfirmLeadership { group }),
         "Rescue" => fields!(value, Self::Rescue { group, quorum, for_ns }),
         "CreateMeta" => fields!(value, Self::CreateMeta {  }),

@@ -174,7 +174,12 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.send_to_peer(cid, &line));
     }
 
-    /// Resumes a server connection after its INFO was handled.
+    /// Stops reading from an account's NATS clients. Returns those that need `resume_peer`.
+    fn pause_clients(&self, py: Python<'_>, account: u32) -> PyResult<Vec<u64>> {
+        self.query(py, move |event_loop| event_loop.engine().pause_clients(account))
+    }
+
+    /// Resumes a server connection after its INFO was handled, or a paused client.
     fn resume_peer(&self, cid: u64) {
         self.forwarder.submit(move |event_loop| {
             event_loop.engine().resume_peer(cid);

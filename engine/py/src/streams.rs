@@ -178,6 +178,11 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.unwatch_interest(watch));
     }
 
+    /// Sets the key of the meta group, from which those of the groups that forward messages follow.
+    fn set_meta_key(&self, py: Python<'_>, group_key: u64) {
+        self.submit(py, move |engine, _| engine.set_meta_key(group_key));
+    }
+
     /// Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports
     /// interest once the messages that they have already sent have arrived.
     fn suspend_claims(&self, py: Python<'_>, group_key: u64, watch: u64) {

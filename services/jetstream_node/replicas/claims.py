@@ -54,6 +54,11 @@ class Claims:
         self._claims: dict[int, set[Subscription]] = {}
         self._silent: set[Subscription] = set()
 
+    @property
+    def is_enabled(self) -> bool:
+        """Whether messages can be forwarded to leaders."""
+        return self._is_enabled
+
     def offer(self, group: int) -> None:
         """Claim a group whose subscriptions are complete."""
         self._served.add(group)
@@ -164,6 +169,7 @@ class Claims:
         if self._may_claim() == self._is_enabled:
             return
         self._is_enabled = not self._is_enabled
+        self._worker.set_meta_key(self._key(META))
         for group in self._served:
             self.update(group)
         for group in () if self._is_enabled else (META, *self._machine.by_group):

@@ -16,6 +16,7 @@ from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.shared.engine import queries
 from services.shared.engine.messages import DIRECT_GET, KIND_BITS, Subscription
+from services.shared.engine.operations import ForwardGets
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 
@@ -25,6 +26,10 @@ CAUGHT_UP_LAG: Final = 10
 POLL_MIN_S: Final = 0.05
 POLL_MAX_S: Final = 2.0
 """Bounds of the growing interval at which a mirror's lag is checked."""
+HANDOVER_S: Final = 0.5
+"""How long a replica that has left its group keeps its interest, so that the next one's arrives everywhere first."""
+DRAIN_S: Final = 0.5
+"""How long a replica accepts the requests that were sent before it withdrew its interest."""
 
 
 class _Reader:
@@ -48,9 +53,15 @@ class DirectGetSubscriptions:
         self._registry = registry
         self._domain = domain
         self._readers: dict[int, _Reader] = {}
+        self._forwarding: set[int] = set()
+        self._retiring: dict[int, _Reader] = {}
 
-    def offer(self, group: int, nursery: trio.Nursery, *, is_leader: bool) -> None:
+    def offer(self, group: int, nursery: trio.Nursery, *, is_leader: bool, is_leaving: bool) -> None:
         """Let a replica answer as far as its stream's current configuration allows."""
+        if (retired := self._retiring.pop(group, None)) is not None:
+            self._store.subscribe(list(retired.subscriptions))
+            self._readers[group] = retired
+        self._set_forwarding(group, is_leaving)
         reader = self._readers.setdefault(group, _Reader())
         reader.is_leader = is_leader
         with Boundary(self._log, "the direct gets of a stream"):
@@ -60,10 +71,37 @@ class DirectGetSubscriptions:
             nursery.start_soon(self._poll_mirror, group, reader)
 
     def withdraw(self, group: int) -> None:
-        """Stop a replica from receiving requests."""
-        reader = self._readers.pop(group, None)
+        """Stop a replica from receiving requests at once."""
+        self._set_forwarding(group, False)
+        reader = self._readers.pop(group, None) or self._retiring.pop(group, None)
         if reader is not None and reader.subscriptions:
             self._store.unsubscribe(list(reader.subscriptions))
+
+    def retire(self, group: int, nursery: trio.Nursery, *, is_leaving: bool) -> None:
+        """Like `withdraw`, but lose no request. A replica that `is_leaving` its group forwards them to the leader."""
+        if (reader := self._readers.get(group)) is None:
+            return
+        if not reader.subscriptions or reader.has_caught_up:  # the next leader does not answer for the origin yet
+            self.withdraw(group)
+            return
+        self._set_forwarding(group, is_leaving)
+        self._retiring[group] = self._readers.pop(group)
+        nursery.start_soon(self._retire, group, reader, HANDOVER_S if is_leaving else 0)
+
+    async def _retire(self, group: int, reader: _Reader, delay_s: float) -> None:
+        await trio.sleep(delay_s)
+        if self._retiring.get(group) is reader:
+            self._store.withdraw_interest(list(reader.subscriptions))
+            await trio.sleep(DRAIN_S)
+        if self._retiring.get(group) is reader:
+            self.withdraw(group)
+
+    def _set_forwarding(self, group: int, is_forwarding: bool) -> None:
+        if is_forwarding == (group in self._forwarding):
+            return
+        self._forwarding ^= {group}
+        account, _ = self._registry.by_group.get(group, (None, None))
+        self._store.operate_nowait(ForwardGets(group, account.number if account and is_forwarding else None))
 
     def recheck_mirrors(self) -> None:
         """Update the mirrors after a stream has started or stopped forbidding stale reads."""

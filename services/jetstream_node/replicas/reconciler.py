@@ -284,16 +284,19 @@ class Reconciler:
         is_hosted = assignment is not None and self._leaders.local_id in assignment.hosts and not assignment.restorer
         is_fit = replica.is_serving or (replica.is_readable and not self._is_stopping)
         if (
-            self._nursery is not None
-            and is_hosted
-            and is_fit
-            and group not in self._yielded
-            and not self._is_suspended
-            and not self._is_disabled(group)
+            self._nursery is None
+            or assignment is None
+            or group in self._yielded
+            or self._is_suspended
+            or self._is_disabled(group)
         ):
-            self._direct_gets.offer(group, self._nursery, is_leader=replica.is_serving)
-        else:
             self._direct_gets.withdraw(group)
+            return
+        is_leaving = self._claims.is_enabled and self._leaders.local_id not in assignment.peers
+        if is_hosted and is_fit:
+            self._direct_gets.offer(group, self._nursery, is_leader=replica.is_serving, is_leaving=is_leaving)
+        else:
+            self._direct_gets.retire(group, self._nursery, is_leaving=is_leaving)
 
     def _schedule(self, group: int) -> None:
         replica = self._get_replica(group)
@@ -362,9 +365,9 @@ class Reconciler:
                 replica.lost_leadership = False
                 await self._lifecycle.serve(account, stream)
                 replica.is_serving = True
+                self._update_direct_gets(group, replica)
                 if not replica.lost_leadership:
                     self._claims.offer(group)
-                self._update_direct_gets(group, replica)
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:

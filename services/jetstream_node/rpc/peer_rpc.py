@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
+import trio
 from msgspec import Raw
 from msgspec.structs import replace
 
@@ -40,6 +41,8 @@ RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""
 RETRIES_MAX: Final = 3
 GATHER_TIMEOUT_S: Final = 4.0
+GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
+"""A transfer leaves a group without a leader for a few milliseconds."""
 REMOVAL_TIMEOUT_S: Final = 1.0
 
 T = TypeVar("T")
@@ -105,6 +108,19 @@ class PeerRpc:
 
     async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         """Execute a call on the leader of each group. The result omits the groups without a response."""
+        results = await self._call_current_leaders(groups, call)
+        for delay_s in GATHER_RETRY_DELAYS_S:
+            if not (between_leaders := [group for group in groups if group not in results and self._has_quorum(group)]):
+                break
+            await trio.sleep(delay_s)
+            results |= await self._call_current_leaders(between_leaders, call)
+        return results
+
+    def _has_quorum(self, group: int) -> bool:
+        peers = assignment.peers if (assignment := self._meta.machine.by_group.get(group)) else ()
+        return 2 * sum(map(self._nodes.is_online, peers)) > len(peers)
+
+    async def _call_current_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         results = await self._server.execute_on_led_groups(groups, call)
         remaining = [group for group in groups if group not in results]
         responses = await self._gather(replace(self._envelope(), groups=remaining, call=call)) if remaining else []

@@ -12,7 +12,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.messages import RequestFailure, Rpc, RpcRequest, RpcResponse, decode_peer_call
-from services.jetstream_node.schema.errors import as_api_error
+from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.transport.publisher import Publisher
@@ -20,6 +20,7 @@ from services.shared.engine.events import Delivery
 from services.shared.engine.operations import META
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
@@ -107,8 +108,18 @@ class RpcServer:
             return self._report_totals(request.totals_of)
         if request.groups is not None:
             return self._succeed(await self.execute_on_led_groups(request.groups, decode_peer_call(request.call)))
-        if request.group is not None and await self.leads(request.group):
-            return self._succeed(await self.execute(request.group, decode_peer_call(request.call), data))
+        return None if request.group is None else await self._call(request.group, request, data)
+
+    async def _call(self, group: int, request: RpcRequest, data: bytes) -> RpcResponse | None:
+        was_changing = self._leaders.is_transferring(group) and self._leaders.leader_of(group) in (
+            0,
+            self._leaders.local_id,
+        )
+        if await self.leads(group):
+            return self._succeed(await self.execute(group, decode_peer_call(request.call), data))
+        # The next leader may have left the call to this node, so the caller must repeat it.
+        if was_changing and self._leaders.leader_of(group) and decode_peer_call(request.call).is_retryable:
+            raise ApiError(ErrorCode.UNAVAILABLE)
         return None
 
     async def leads(self, group: int) -> bool:

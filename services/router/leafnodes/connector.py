@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.leafnodes.credentials import Secret, parse_credentials
+from services.router.leafnodes.hub_switch import POLL_S, HubSwitch
 from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import (
     LeafEstablished,
@@ -86,6 +87,9 @@ class ConnectorHost(Protocol):
     ) -> trio.Event | LeafFailed:
         """Take ownership of a connection. Return an event that is set on close, or a failure if it is rejected."""
 
+    def prepare_switch(self, cid: int, closed: trio.Event, nursery: trio.Nursery) -> HubSwitch:
+        """Return the means to replace a connection."""
+
     def pop_last_error(self, cid: int) -> str:
         """Remove and return the last error on a closed connection."""
 
@@ -114,6 +118,9 @@ class RemoteConnector:
         if not remote.no_randomize:
             random.shuffle(self._configured)
         self._discovered: list[LeafUrl] = []
+        self._url = self._configured[0]
+        """The URL of the latest connection."""
+        self._until_lame_duck = trio.CancelScope()
         self._tls: LinkTls | None = None
         """Loaded on first use, because only the hub's INFO may ask for TLS."""
 
@@ -135,8 +142,38 @@ class RemoteConnector:
                 await trio.sleep(pause)
                 cid, closed = await self._connect(connected=connected)
                 outage.cancel_scope.cancel()
-            await closed.wait()
+            cid = await self._stay_connected(cid, closed)
             connected, pause = True, reconnect_delay(self._host.pop_last_error(cid)) or self._reconnect_s
+
+    def on_lame_duck(self) -> None:
+        """Move to another node of the hub, if one accepts a connection."""
+        self._until_lame_duck.cancel()
+
+    async def _stay_connected(self, cid: int, closed: trio.Event) -> int:
+        """Return the ID of the last connection when it has closed."""
+        while not closed.is_set():
+            with self._until_lame_duck:
+                await closed.wait()
+            self._until_lame_duck = trio.CancelScope()
+            if not closed.is_set():
+                cid, closed = await self._switch(cid, closed)
+        return cid
+
+    async def _switch(self, old: int, closed: trio.Event) -> tuple[int, trio.Event]:
+        """Try each URL once, and the present one last. Return the connection that there is afterwards."""
+        await trio.sleep(POLL_S)  # the hub node closes its listener
+        async with trio.open_nursery() as nursery:
+            switch = self._host.prepare_switch(old, closed, nursery)
+            for url in sorted([*self._configured, *self._discovered], key=lambda url: url == self._url):
+                cid, outcome = self._host.next_cid(), None
+                with Boundary(self._log, "a leafnode handshake"):
+                    outcome = await self._dial(url, cid, switch)
+                if isinstance(outcome, trio.Event):
+                    self._host.pop_last_error(old)
+                    await switch.finish(cid)
+                    return cid, outcome
+            await switch.finish(None)
+        return old, closed
 
     async def _connect(self, *, connected: bool) -> tuple[int, trio.Event]:
         """Try the URLs in turn. Return the new connection's ID and an event that is set when it closes.
@@ -188,7 +225,7 @@ class RemoteConnector:
         if not self.remote.no_randomize:
             random.shuffle(self._discovered)
 
-    async def _dial(self, url: LeafUrl, cid: int) -> trio.Event | LeafFailed | str:
+    async def _dial(self, url: LeafUrl, cid: int, switch: HubSwitch | None = None) -> trio.Event | LeafFailed | str:
         try:
             secret = self._load_secret()
         except (OSError, ValueError) as error:
@@ -198,6 +235,8 @@ class RemoteConnector:
         async def connect(link: Link) -> trio.Event | LeafFailed:
             nonlocal is_reached
             is_reached = True
+            if switch is not None:
+                await switch.leave()
             return await self._establish(link, url, secret, cid)
 
         outcome = await dial(hop.host, hop.port, connect, is_final=_is_final, timeout_s=hop.timeout_s)
@@ -227,6 +266,7 @@ class RemoteConnector:
             )
             adopted = self._host.adopt(self, cid, connection, now_ns=time.time_ns())
             if isinstance(adopted, trio.Event):
+                self._url = url
                 self.update_urls(outcome.info)
                 return adopted
             outcome = adopted

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
     from services.router.leafnodes.registry import LeafPeer
     from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService
+
+MOVE_TIMEOUT_S: Final = 2.0
 
 
 class LeafnodeLauncher:
@@ -91,6 +93,12 @@ class LeafnodeLauncher:
                 self._service.on_cluster_renamed()
 
     def enter_lame_duck(self) -> None:
-        """Stop accepting leafnode connections."""
+        """Stop accepting leafnode connections, and ask the leafnodes to move."""
         if self._service is not None:
-            self._service.stop_accepting()
+            self._service.enter_lame_duck()
+
+    async def wait_moved(self) -> None:
+        """Wait a limited time for the leafnodes that were asked to move. Those of nats-server stay."""
+        with trio.move_on_after(MOVE_TIMEOUT_S):
+            while self._service is not None and self._service.has_leaving:
+                await trio.sleep(MOVE_TIMEOUT_S / 100)

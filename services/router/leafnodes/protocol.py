@@ -49,6 +49,7 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     permissions: Permissions | None
     traces: bool = False
     is_natsfleet: bool = False
+    lame_duck: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
 
@@ -111,6 +112,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         permissions=_parse_permissions(values),
         traces=reader.integer("proto") >= TRACING_PROTOCOL,
         is_natsfleet=reader.string("go").startswith(PRODUCT),
+        lame_duck=reader.boolean("ldm"),
         shares_jetstream=reader.boolean("shares_jetstream"),
     )
 
@@ -195,6 +197,11 @@ def encode_connect_info(
 def encode_info_update(server: LocalServerInfo, *, cluster: str, client_id: int) -> bytes:
     """Encode an INFO that announces changed URLs."""
     return _encode_info(server, cluster=cluster, client_id=client_id, values={})
+
+
+def encode_lame_duck_info(server: LocalServerInfo, *, cluster: str, client_id: int) -> bytes:
+    """Encode the INFO that asks a leafnode to connect to another node."""
+    return _encode_info(server, cluster=cluster, client_id=client_id, values={"ldm": True})
 
 
 def encode_jetstream_offer(server: LocalServerInfo, *, cluster: str, client_id: int) -> bytes:

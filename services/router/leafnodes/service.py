@@ -14,6 +14,7 @@ from services.router.leafnodes.client_details import describe_leafnode, describe
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.connector import HubConnection, RemoteConnector
 from services.router.leafnodes.credentials import Secret, build_credentials
+from services.router.leafnodes.hub_switch import HubSwitch
 from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.policy import LeafPolicy
@@ -22,6 +23,7 @@ from services.router.leafnodes.protocol import (
     LocalServerInfo,
     encode_connect,
     encode_info_update,
+    encode_lame_duck_info,
     parse_hub_info,
 )
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls
@@ -78,6 +80,7 @@ class LeafnodeService:
         self._connectors: dict[tuple[object, ...], RemoteConnector] = {}
         self._last_errors: dict[int, str] = {}
         self._missing_accounts: set[str] = set()
+        self._leaving: set[int] = set()
 
     @property
     def registry(self) -> LeafRegistry:
@@ -90,7 +93,7 @@ class LeafnodeService:
         return bool(self._remotes.remotes)
 
     async def accept(self, listener: socket.socket) -> None:
-        """Accept connections until `stop_accepting` is called."""
+        """Accept connections until lame duck mode."""
         with listener, self._accepting:
             async with trio.open_nursery() as nursery:
 
@@ -157,8 +160,19 @@ class LeafnodeService:
                 closing.pop()
         await connector.run()
 
-    def stop_accepting(self) -> None:
+    def enter_lame_duck(self) -> None:
+        """Stop accepting leafnodes, and ask those that are connected to move to another node of the cluster."""
         self._accepting.cancel()
+        server, cluster = self.connect_handler.server, self.connect_handler.cluster()
+        for peer in self.registry if self._engine.routes() else ():
+            if not peer.solicited:
+                self._leaving.add(peer.cid)
+                self._engine.send_to_peer(peer.cid, encode_lame_duck_info(server, cluster=cluster, client_id=peer.cid))
+
+    @property
+    def has_leaving(self) -> bool:
+        """Whether a leafnode that was asked to move is still connected."""
+        return any(map(self.registry.find, self._leaving))
 
     def reload(self, config: LeafnodeConfig) -> None:
         """Apply a new configuration and close connections whose account was removed."""
@@ -269,6 +283,10 @@ class LeafnodeService:
                 self.connect_handler.on_connected(peer)
         return closed
 
+    def prepare_switch(self, cid: int, closed: trio.Event, nursery: trio.Nursery) -> HubSwitch:
+        """Return the means to replace a solicited connection."""
+        return HubSwitch(self._engine, cid, closed, nursery)
+
     def pop_last_error(self, cid: int) -> str:
         """Remove and return the last error on a solicited connection, from either side."""
         return self._last_errors.pop(cid, "")
@@ -288,6 +306,8 @@ class LeafnodeService:
             if connector is not None:
                 info = parse_hub_info(text)
                 connector.update_urls(info)
+                if info.lame_duck:
+                    connector.on_lame_duck()
                 if (
                     info.shares_jetstream
                     and self.connect_handler.policy.extends_hub

@@ -175,8 +175,10 @@ class ForwardingEngine:
         """Starts or completes a gateway's switch to interest-only mode for an account."""
     def send_to_peer(self, cid: int, line: bytes) -> None:
         """Sends a protocol line to another server."""
+    def pause_clients(self, account: int) -> list[int]:
+        """Stops reading from an account's NATS clients. Returns those that need `resume_peer`."""
     def resume_peer(self, cid: int) -> None:
-        """Resumes a server connection after its INFO was handled."""
+        """Resumes a server connection after its INFO was handled, or a paused client."""
     def install_imports(self, changes: dict[int, Imports]) -> None:
         """Atomically replaces the imports of the given accounts."""
     def adopt(
@@ -458,6 +460,8 @@ class StreamWorker:
         """Reports the current interest in a subject, and later changes, to the stream that `watch` identifies."""
     def unwatch_interest(self, watch: int) -> None:
         """Cancels an interest watch."""
+    def set_meta_key(self, group_key: int) -> None:
+        """Sets the key of the meta group, from which those of the groups that forward messages follow."""
     def suspend_claims(self, group_key: int, watch: int) -> None:
         """Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports
         interest once the messages that they have already sent have arrived.

@@ -220,6 +220,15 @@ class CompleteTransfer(Operation[None], frozen=True):
     forwards_pulls: bool
 
 
+class ForwardGets(Operation[None], frozen=True):
+    """With an `account`, has the direct gets that this node can no longer answer forwarded to the group's leader, even after
+    the replica's removal. Without one, ends that.
+    """
+
+    group: int
+    account: int | None
+
+
 class ConfirmLeadership(Operation[None], frozen=True):
     """Confirms with a quorum that this node still leads the group. A partitioned node can consider itself the leader after
     the others have elected a new one.

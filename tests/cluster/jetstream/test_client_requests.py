@@ -1,15 +1,17 @@
 """What a client has asked for is done, although the client is slow or reconnects, or the bucket is full or busy."""
 
 import json
+import re
 import signal
 
 import pytest
 
 from tests.durability.format_7_state import PURGE, fill_bucket
-from tests.durability.operated import RECOVERY_S, OperatedCluster
+from tests.durability.operated import ACCOUNTS, RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
+from tests.kit.rate_limits import numbered, receive_in_order
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, expect_start_failure
 
@@ -46,6 +48,84 @@ async def test_open_pull_survives_a_reconnect(fleet, returns_to):
             await (await worker.connect(headers=True)).send(b"SUB work 1\r\n")
             message = await worker.expect_message()
         assert (message.payload, message.reply.split(".")[-5]) == (b"job", "1")
+
+
+async def test_pinned_client_stays_pinned_through_a_step_down(fleet):
+    cluster = OperatedCluster(fleet).start()
+    await cluster.seed("S", num_replicas=3)
+    async with cluster.client() as js:
+        await js.create_consumer("S", "C", priority_groups=["g"], priority_policy="pinned_client")
+        await js.pull("S", "C", {"group": "g"})
+        pin = re.search(r"Nats-Pin-Id: (\w+)", (await js.next_delivery()).header.decode())[1]
+        await js.api("STREAM.LEADER.STEPDOWN.S")
+
+        async def is_pinned():
+            return (await js.api("CONSUMER.INFO.S.C"))["priority_groups"][0].get("pinned_client_id") == pin
+
+        await eventually(is_pinned)
+        await js.pull("S", "C", {"group": "g", "id": pin})
+        assert (await js.next_delivery()).payload == b"order 2"
+
+
+async def test_direct_gets_are_answered_while_a_stream_moves_and_scales(fleet):
+    cluster = OperatedCluster(fleet)
+    for name in cluster.names:
+        cluster.start(name, more=f"server_tags: [{name}]")
+    config = {"name": "S", "subjects": ["S.>"], "allow_direct": True}
+    await cluster.seed("S", allow_direct=True)
+    async with cluster.client() as js, cluster.client("n2") as reader:
+        for change in [{"placement": {"tags": [name]}} for name in ("n1", "n2", "n3")] + [{}, {"num_replicas": 3}, {}]:
+            await js.api("STREAM.UPDATE.S", **config, **change)
+            while True:
+                for _ in [await reader.send("$JS.API.DIRECT.GET.S.S.new") for _ in range(20)]:
+                    answer = await reader.client.expect_message()
+                    assert answer.payload == b"order 20" and b"Stale" not in answer.header, answer.header
+                if "desired" not in (await js.api("STREAM.INFO.S"))["cluster"]:
+                    break
+
+
+async def test_leafnode_fails_no_publish_when_its_hub_node_stops(fleet):
+    cluster = OperatedCluster(fleet)
+    hubs = fleet.addresses(*cluster.names)
+    for name, address in hubs.items():
+        cluster.start(name, more=f'leafnodes {{ listen: "{address}" }}')
+    await cluster.seed("S", num_replicas=3)
+    fleet.start("edge", f'leafnodes {{ remotes: [{{ url: "nats://app:app@{hubs["n1"]}" }}] }}')
+    async with jetstream_client(fleet["edge"]) as js:
+        await js.wait_for_stream_interest("S.new")
+        hub, seq = fleet["n1"], 20
+        hub.signal(signal.SIGUSR2)
+        while hub.is_running():
+            seq += 1
+            assert (await js.publish("S.new"))["seq"] == seq
+        assert (await js.publish("S.new"))["seq"] == seq + 1
+
+
+async def test_open_pull_follows_a_move_to_another_cluster(fleet):
+    gateways, routes = fleet.addresses("E", "W"), fleet.addresses("e1", "e2", "e3", "w1")
+    urls = ", ".join(f'{{name: {name}, url: "nats://{address}"}}' for name, address in gateways.items())
+    for name, address in routes.items():
+        own = name[0].upper()
+        listen = gateways[own] if name.endswith("1") else fleet.addresses(name)[name]
+        peers = ", ".join(f'"nats://{each}"' for peer, each in routes.items() if peer[0] == name[0])
+        links = f'gateway {{ name: {own}, listen: "{listen}", gateways: [{urls}] }}\n'
+        links += f'cluster {{ name: {own}, listen: "{address}", routes: [{peers}] }}\n'
+        fleet.start(name, f"{ACCOUNTS}{fleet.jetstream(name)}{links}server_tags: [{name}]")
+    async with jetstream_client(fleet["e1"]) as js, jetstream_client(fleet["e3"]) as worker:
+        await js.create_stream_when_ready("PROBE", placement={"tags": ["w1"], "cluster": "W"})
+        await js.create_stream_when_ready("S", placement={"tags": ["e2"]})
+        await js.create_consumer("S", "C")
+        await worker.pull("S", "C", {"expires": MINUTE_NS})
+
+        async def is_waiting_at(leader):
+            info = await js.api("CONSUMER.INFO.S.C")
+            return info["num_waiting"] == 1 and info["cluster"]["leader"] == leader
+
+        await eventually(lambda: is_waiting_at("e2"))
+        await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"], placement={"cluster": "W"})
+        await eventually(lambda: is_waiting_at("w1"), within_s=RECOVERY_S)
+        await js.publish("S.a", b"job")
+        assert (await worker.next_delivery()).payload == b"job"
 
 
 async def test_large_pull_waits_for_its_reader(fleet):
@@ -104,6 +184,29 @@ async def test_full_bucket_accepts_a_marker_that_makes_room(fleet, history, mark
         assert (await js.api("STREAM.MSG.GET.FULL", last_by_subj="FULL.b"))["message"]["seq"] == 2
 
 
+async def test_full_account_accepts_markers_that_make_room(fleet):
+    account = "accounts { A { jetstream { max_file: 8192 }, users: [{user: a, password: a}] } }, no_auth_user: a"
+    async with jetstream_client(start(fleet, account)) as js:
+        await js.create_stream("S", subjects=["S.>", "$O.B.>"], allow_rollup_hdrs=True)
+        for subject in ("S.a", "$O.B.M.a"):
+            await js.publish(subject, b"x" * 1000)
+        for subject, payload, marker in (("S.a", b"", PURGE), ("$O.B.M.a", b"{}", ["Nats-Rollup: sub"])):
+            while "error" not in await js.publish("S.filler", b""):
+                pass
+            assert (await js.publish("S.unknown", b"", *PURGE))["error"]["err_code"] == 10002
+            assert "error" not in await js.publish(subject, payload, *marker)
+
+
+async def test_lame_duck_reads_what_a_rate_limit_has_delayed(fleet):
+    users = "[{user: slow, password: slow, limits { max_msgs_per_sec: 10 }}]"
+    config = f'accounts {{ A {{ users: {users} }} }}, lame_duck_grace_period: "1s", lame_duck_duration: "30s"'
+    server = start(fleet, config)
+    async with jetstream_client(server, "slow") as js:
+        await js.client.send(b"SUB data 1\r\n" + numbered("data", 3000))
+        server.signal(signal.SIGUSR2)
+        await receive_in_order(js.client, 3000)
+
+
 async def test_lame_duck_answers_a_client_before_it_closes_it(fleet):
     server = start(fleet, 'lame_duck_grace_period: "1s", lame_duck_duration: "30s"')
     async with raw_client(server) as idle, raw_client(server) as asker, raw_client(server) as service:
@@ -115,11 +218,11 @@ async def test_lame_duck_answers_a_client_before_it_closes_it(fleet):
         for client in (idle, asker, service):
             await client.expect_info(ldm=True)
         # Each has an open request. The node has begun to close clients once the idle one is gone.
-        await asker.publish("question", reply="answer")
+        await asker.send(b"PUB question answer 0\r\n\r\n")
         await service.expect_message()
         await service.publish("nobody", reply="never")
         await idle.expect_closed(within_s=RECOVERY_S)
-        await service.publish("answer", b"late")
+        await service.send(b"PUB answer 4\r\nlate\r\n")
         assert (await asker.expect_message()).payload == b"late"
         await asker.expect_closed(within_s=RECOVERY_S)
 

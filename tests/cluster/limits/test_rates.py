@@ -100,16 +100,18 @@ async def test_pings_behind_waiting_messages_are_answered_except_for_the_last(lo
         assert (await publisher.expect_message(WAIT_S)).subject == "again"
 
 
-async def test_excess_is_refused_and_acks_are_free(login):
+async def test_excess_is_refused_except_for_acks_and_pulls(login):
     config = accounts("max_bytes_per_sec: 1", "over_rate: refuse")
     async with running_server(OURS, config=config, monitoring=True) as server:
         publisher, subscriber = await login(server, headers=True, **APP), await subscribed(await login(server, **OTHER))
-        await subscriber.subscribe("$JS.ACK.>", sid="2")
+        await subscriber.subscribe("$JS.>", sid="2")
         await publisher.send(b"SUB reply 1\r\n" + numbered("data", 3, size=1000) + b"PUB data reply 1\r\nx\r\n")
         await publisher.expect_err('Permissions Violation for Publish to "data" (rate limit exceeded)')
         assert (await publisher.expect_message()).json()["error"]["code"] == 429
-        await publisher.publish("$JS.ACK.S.C.1.1.1.1.0", b"+ACK")
-        assert [(await subscriber.expect_message()).subject for _ in range(2)] == ["data", "$JS.ACK.S.C.1.1.1.1.0"]
+        assert (await subscriber.expect_message()).subject == "data"
+        for subject in ("$JS.ACK.S.C.1.1.1.1.0", "$JS.API.CONSUMER.MSG.NEXT.S.C"):
+            await publisher.publish(subject, b"1")
+            assert (await subscriber.expect_message()).subject == subject
         assert (await get(server, "/connz")).json()["connections"][0]["rate_limit"]["refused"] == 3
 
 

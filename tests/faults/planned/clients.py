@@ -33,7 +33,8 @@ async def running_clients(commands, urls):
             )
             greeting = b""
             while not greeting.endswith(b"\n"):
-                assert (data := await process.stdout.receive_some()), f"{name} has not started"
+                data = await process.stdout.receive_some()
+                assert data, f"{name} has not started"
                 greeting += data
         yield reports
         for process in processes.values():

@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.faults.planned.clients import running_clients
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
 from tests.kit.ports import free_ports
-from tests.durability.operated import RECOVERY_S, OperatedCluster
 
 STREAMS = {
     "ORDERS": {"subjects": ["orders.>"]},

@@ -68,6 +68,7 @@ class Workload:
             print(time.strftime("%X"), "py", name, repr(error), error, file=sys.stderr)
         elif error:
             tally["at_reconnect"] += 1
+            print(time.strftime("%X"), "py", name, "at a reconnect", repr(error), file=sys.stderr)
         elif not is_own:
             tally["longest_s"] = max(tally["longest_s"], time.time() - start)
 
@@ -101,6 +102,11 @@ class Workload:
         await self.attempt("get", get())
 
     async def call_api(self, number):
+        async def list_streams():
+            if len(await self.js.streams_info()) != 3:
+                raise ViolationError("incomplete list")
+
+        await self.attempt("API", list_streams())
         await self.attempt("API", self.js.stream_info("ORDERS"))
         await self.attempt("API", self.js.account_info())
         if await self.attempt("API", self.js.add_consumer("ORDERS", durable_name=f"py-{number}")):

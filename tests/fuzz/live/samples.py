@@ -206,6 +206,7 @@ def rpc_responses() -> Iterator[Message]:
 def cluster_messages(setup: Setup, announcement: Json, group: int) -> Iterator[Sample]:
     """Yield the messages of a third node, given a real one's `announcement` and a Raft group of the fuzzed account."""
     subjects, app = internal_subjects.ClusterSubjects(cluster=CLUSTER, domain=""), setup.account("APP")
+    node = announcement["number"]
     stranger = announcement | {"number": 77, "name": "stranger", "server_id": "FAKE", "leaves": True}
     yield sample(internal_subjects.HELLO, stranger, Announcement)
     yield sample(internal_subjects.HELLO, stranger | {"leaves": False}, Announcement)

@@ -268,6 +268,9 @@ class SimulatedWorker:
     def unwatch_interest(self, watch: int) -> None:
         """Do nothing: consumers are not simulated."""
 
+    def set_meta_key(self, group_key: int) -> None:
+        """Do nothing: routers are not simulated."""
+
     def suspend_claims(self, group_key: int, watch: int) -> None:
         """Do nothing: routers are not simulated, so every node gets every request."""
 

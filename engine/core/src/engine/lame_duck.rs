@@ -4,16 +4,20 @@ use crate::connections::ANSWER_NS;
 use crate::engine::Engine;
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
-use crate::subjects::reserved::{is_api, is_audited};
+use crate::subjects::reserved::is_pull;
 
 /// A client that always has requests in flight is not read for up to this long, so that those are answered.
 const PAUSE_NS: u64 = 250_000_000;
+/// A client that a rate limit has slowed is read without one for this long, which empties its socket's buffers.
+const CATCH_UP_NS: u64 = 250_000_000;
 const POLL_NS: u64 = 20_000_000;
 
 #[derive(Debug, Clone, Copy)]
 struct Eviction {
     slot: u32,
     cid: u64,
+    /// The client stays at least until this time, unless it is 0.
+    earliest_ns: u64,
     pause_ns: u64,
 }
 
@@ -44,22 +48,33 @@ impl Engine {
         }
     }
 
+    /// Stops reading from an account's NATS clients, while its hub changes. Returns those that need `resume_peer`.
+    pub fn pause_clients(&mut self, account: u32) -> Vec<u64> {
+        let mut cids = self.conns.client_ids(Some(account));
+        cids.retain(|&cid| {
+            let conn = self.conns.by_cid_mut(cid).filter(|conn| conn.mqtt.is_none());
+            conn.is_some_and(|conn| !std::mem::replace(&mut conn.paused, true))
+        });
+        cids
+    }
+
     /// Closes a client for the server's shutdown as soon as its requests have been answered.
     pub fn close_when_answered(&mut self, cid: u64, now_ns: u64) {
-        if let Some(slot) = self.conns.slot_of(cid) {
-            self.evictions.pending.push(Eviction { slot, cid, pause_ns: now_ns + ANSWER_NS });
-            self.evictions.poll_ns = now_ns;
+        let Some(slot) = self.conns.slot_of(cid) else { return };
+        let is_slowed = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() && !conn.refuses_excess());
+        if is_slowed {
+            self.set_rate_limits(cid, Vec::new(), now_ns);
         }
+        let earliest_ns = if is_slowed { now_ns + CATCH_UP_NS } else { 0 };
+        self.evictions.pending.push(Eviction { slot, cid, earliest_ns, pause_ns: now_ns + ANSWER_NS });
+        self.evictions.poll_ns = now_ns;
     }
 
     #[cold]
     pub(super) fn note_request(&mut self, slot: u32, p: &Publish<'_>, now_ns: u64) {
         // A pull request stays open for the client's return, and its messages do not name it.
-        let is_pull =
-            is_api(p.subject) && !is_audited(p.subject) && memchr::memmem::find(p.subject, b".MSG.NEXT.").is_some();
-        if let Some(unanswered) =
-            self.conns.get_mut(slot).and_then(|conn| conn.unanswered.as_mut()).filter(|_| !is_pull)
-        {
+        let unanswered = self.conns.get_mut(slot).and_then(|conn| conn.unanswered.as_mut());
+        if let Some(unanswered) = unanswered.filter(|_| !is_pull(p.subject)) {
             unanswered.on_request(p.reply, now_ns);
         }
     }
@@ -69,7 +84,8 @@ impl Engine {
     pub(super) fn close_answered(&mut self) {
         for eviction in std::mem::take(&mut self.evictions.pending) {
             let conn = self.conns.get(eviction.slot).filter(|conn| conn.admission.cid == eviction.cid);
-            match conn.and_then(|conn| conn.unanswered.as_ref()).is_none_or(|unanswered| unanswered.is_empty()) {
+            let is_answered = conn.and_then(|conn| conn.unanswered.as_ref()).is_none_or(|each| each.is_empty());
+            match is_answered && eviction.earliest_ns == 0 {
                 true => self.close(eviction.cid, CloseReason::ServerShutdown, None),
                 false => self.evictions.pending.push(eviction),
             }
@@ -81,10 +97,11 @@ impl Engine {
             return;
         }
         self.evictions.poll_ns = now_ns + POLL_NS;
-        for Eviction { cid, pause_ns, .. } in &self.evictions.pending {
+        for Eviction { cid, earliest_ns, pause_ns, .. } in &mut self.evictions.pending {
+            *earliest_ns = if *earliest_ns <= now_ns { 0 } else { *earliest_ns };
             let Some(conn) = self.conns.by_cid_mut(*cid) else { continue };
             conn.paused |= *pause_ns <= now_ns;
-            conn.unanswered.take_if(|_| pause_ns + PAUSE_NS <= now_ns);
+            conn.unanswered.take_if(|_| *pause_ns + PAUSE_NS <= now_ns);
             conn.unanswered.iter_mut().for_each(|unanswered| unanswered.forget_lost(now_ns));
         }
         self.close_answered();

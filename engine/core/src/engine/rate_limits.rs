@@ -9,11 +9,11 @@ use crate::protocol::client::{next_frame, Frame, Limits, Parsed, Publish};
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::{errors, ConnKind};
 use crate::rates::{RateLimit, Rates};
-use crate::subjects::reserved::is_consumer_feedback;
+use crate::subjects::reserved::{is_consumer_feedback, is_direct_get, is_pull};
 
 /// A larger message counts against the limits even on an ack subject.
 const ACK_BYTES_MAX: usize = 256;
-const REFUSED_STATUS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
+const REFUSED_STATUS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\nNats-Service-Error: rate limit exceeded\r\nNats-Service-Error-Code: 429\r\n\r\n";
 /// JetStream clients read the body of a response, and not its status.
 static REFUSED_BODY: LazyLock<String> =
     LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::TooManyRequests.to_json()));
@@ -96,10 +96,14 @@ impl Engine {
             return Verdict::Process;
         }
         let Some(conn) = self.conns.get(slot).filter(|conn| conn.refuses_excess()) else { return Verdict::Wait };
+        // A client would wait for the messages of a refused pull, or repeat it at once.
+        if is_pull(p.subject) {
+            return Verdict::Process;
+        }
         let options = conn.admission.options;
-        let is_answered = options.headers
-            && !p.reply.is_empty()
-            && self.send_status(slot, p.reply, REFUSED_STATUS, REFUSED_BODY.as_bytes());
+        let body = if is_direct_get(p.subject) { "" } else { &REFUSED_BODY };
+        let is_answered =
+            options.headers && !p.reply.is_empty() && self.send_status(slot, p.reply, REFUSED_STATUS, body.as_bytes());
         let pace = self.conns.get_mut(slot).and_then(|conn| conn.pace.as_mut());
         let is_due = pace.is_some_and(|pace| pace.count_refusal(is_answered, now_ns));
         if is_due || options.verbose {

@@ -88,6 +88,11 @@ impl Engine {
         self.router.unwatch_interest(&mut self.conns, id)
     }
 
+    /// Sets the key of the meta group, from which those of the groups that forward messages follow.
+    pub fn set_meta_key(&mut self, group_key: u64) {
+        self.router.meta_key = Some(GroupKey(group_key));
+    }
+
     /// Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports interest
     /// once the messages that they have already sent have arrived.
     pub fn suspend_claims(&mut self, group_key: u64, watch: u64) {

@@ -37,7 +37,7 @@ impl ApiInterest<'_> {
                 let sends_notices = conn.kind == ConnKind::JetStream
                     || (admission.natsfleet && admission.jetstream && admission.permissions.is_none());
                 let is_api = sub.queue.is_none() && sub.origin.is_none() && sub.subject.starts_with(LOCAL_API_PREFIX);
-                !sub.queue.as_deref().is_some_and(is_router_queue) && !(sends_notices && is_api)
+                !(sub.queue.as_deref().is_some_and(is_router_queue) || (sends_notices && is_api))
             })
         };
         let mut is_watched = !self.holders(account, WATCH_SUBJECT, Some(THROTTLE_QUEUE)).is_empty();

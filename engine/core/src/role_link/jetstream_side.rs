@@ -57,8 +57,8 @@ pub(crate) struct RouterLink {
     /// Input queued for the stream worker.
     intake: Intake,
     api: ApiGate,
-    /// The last group that was suspended. The keys of all groups start alike.
-    suspended: Option<GroupKey>,
+    /// Set once this node claims its groups. The keys of all groups start alike.
+    pub(crate) meta_key: Option<GroupKey>,
 }
 
 impl RouterLink {
@@ -83,9 +83,6 @@ impl RouterLink {
     }
 
     pub(crate) fn control_claims(&mut self, conns: &mut Connections, control: ClaimControl) {
-        if let ClaimControl::Suspend { group, .. } = control {
-            self.suspended = Some(group);
-        }
         self.send_to_router(conns, &control.encode());
     }
 
@@ -225,9 +222,9 @@ impl RouterLink {
             }
             if record.account == FORWARD_ACCOUNT {
                 let OutgoingMessage { subject, reply, headers, payload, watch, .. } = record;
-                if let Some(group) = self.suspended.map(|key| key.with_number(group_of(watch))) {
-                    let pull = Record { tag: 0, subject, reply, headers, payload };
-                    self.forward(conns, accounts, watch as u32, &pull, Mark::For(group));
+                if let Some(group) = self.meta_key.map(|key| key.with_number(group_of(watch))) {
+                    let request = Record { tag: 0, subject, reply, headers, payload };
+                    self.forward(conns, accounts, watch as u32, &request, Mark::For(group));
                 }
                 continue;
             }

@@ -11,7 +11,7 @@ use crate::subjects::sublist::{MatchResult, PeerTarget};
 const META_GROUP_SUBJECT: &[u8] = b"$NF.META";
 /// The members of a nats-server meta group subscribe to this subject for its elections.
 const NATS_SERVER_META_SUBJECT: &[u8] = b"$NRG.V._meta_";
-const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
+pub(crate) const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
 
 /// Whether interest in this subject of the system account reveals a meta group.
 #[inline]

@@ -104,6 +104,16 @@ pub(crate) fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_prefix(MQTT_MESSAGES_PREFIX).or_else(|| subject.strip_prefix(MQTT_RETAINED_PREFIX))
 }
 
+/// Whether a subject is that of a pull request.
+pub(crate) fn is_pull(subject: &[u8]) -> bool {
+    is_api(subject) && !is_audited(subject) && memchr::memmem::find(subject, b".CONSUMER.MSG.NEXT.").is_some()
+}
+
+/// Whether a subject is that of a direct get.
+pub(crate) fn is_direct_get(subject: &[u8]) -> bool {
+    is_api(subject) && !is_audited(subject) && !is_pull(subject)
+}
+
 /// Whether an API subject is audited. Pulls and direct gets are not.
 pub(crate) fn is_audited(api_subject: &[u8]) -> bool {
     let audited = |request: &[u8]| !request.starts_with(b"CONSUMER.MSG.NEXT.") && !request.starts_with(b"DIRECT.GET.");

@@ -74,6 +74,7 @@ impl Network {
             payload_max: 2 << 20,
             peer_hash: peer_hash.as_bytes().into(),
             interest_only: true,
+            natsfleet: true,
             claims: matches!(kind, ConnKind::Route | ConnKind::GatewayOut | ConnKind::GatewayIn),
             ..Admission::default()
         };

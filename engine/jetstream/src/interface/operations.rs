@@ -68,6 +68,12 @@ pub enum Operation {
         group: u32,
         forwards_pulls: bool,
     },
+    /// With an `account`, has the direct gets that this node can no longer answer forwarded to the group's leader, even after
+    /// the replica's removal. Without one, ends that.
+    ForwardGets {
+        group: u32,
+        account: Option<u32>,
+    },
     /// Confirms with a quorum that this node still leads the group. A partitioned node can consider itself the leader after
     /// the others have elected a new one.
     ConfirmLeadership {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input::{self, Record};
+use natsfleet_core::role_link::stream_output::begin_forward;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::Address;
@@ -46,6 +47,8 @@ const OVERLOADED: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 enum Outcome {
     Answer(Freshness),
     Refuse(&'static [u8]),
+    /// The group's leader answers, in this account.
+    Forward(u32),
 }
 
 /// Requests that arrived together.
@@ -104,6 +107,8 @@ pub(crate) struct DirectGets {
     readable: BTreeSet<u32>,
     /// The replicas that were damaged at the last report.
     damaged: BTreeSet<u32>,
+    /// The account of each group that this node is leaving.
+    forwarded: BTreeMap<u32, u32>,
     responder: Responder,
     clock: Clock,
     events: Arc<EventQueue>,
@@ -116,6 +121,7 @@ impl DirectGets {
             bytes: 0,
             readable: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            forwarded: BTreeMap::new(),
             responder: Responder {
                 counters: ReadCounters::default(),
                 output: Output::default(),
@@ -140,8 +146,16 @@ impl DirectGets {
         }
     }
 
-    /// Answers, queues or refuses newly arrived requests.
+    pub(crate) fn set_forwarding(&mut self, group: u32, account: Option<u32>) {
+        self.forwarded.remove(&group);
+        self.forwarded.extend(account.map(|account| (group, account)));
+    }
+
+    /// Answers, queues, forwards or refuses newly arrived requests.
     pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, mut records: &[u8]) {
+        if let Some(&account) = self.forwarded.get(&group).filter(|_| !replicas.contains(group)) {
+            return forward(replicas, (account, group), records);
+        }
         let ticket = raft.request_read(group);
         if ticket.is_none() && !self.queues.contains_key(&group) {
             self.responder.awaits_repair = true;
@@ -170,7 +184,10 @@ impl DirectGets {
             while let Some(batch) = queue.batches.front_mut() {
                 let outcome = match batch.ticket <= confirmed && (!queue.was_delayed || raft.is_readable(group)) {
                     true => Some(Outcome::Answer(Freshness::Current)),
-                    false => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
+                    false => match self.forwarded.get(&group).filter(|_| has_left(raft, replicas, group)) {
+                        Some(&account) => Some(Outcome::Forward(account)),
+                        None => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
+                    },
                 };
                 let Some(outcome) = outcome else { break };
                 let waiting = batch.records.get(batch.done..).unwrap_or_default();
@@ -216,14 +233,16 @@ impl DirectGets {
         }
     }
 
-    /// Refuses the waiting requests of a stream that is being removed.
+    /// Forwards or refuses the waiting requests of a stream that is being removed.
     pub(crate) fn remove(&mut self, replicas: &mut Replicas, group: u32) {
         self.readable.remove(&group);
         let queue = self.queues.remove(&group).unwrap_or_default();
         self.bytes -= queue.bytes;
+        let outcome =
+            self.forwarded.get(&group).map_or(Outcome::Refuse(UNAVAILABLE), |&account| Outcome::Forward(account));
         for batch in queue.batches {
             let waiting = batch.records.get(batch.done..).unwrap_or_default();
-            self.responder.respond(replicas, group, waiting, Outcome::Refuse(UNAVAILABLE));
+            self.responder.respond(replicas, group, waiting, outcome);
         }
     }
 
@@ -237,6 +256,20 @@ impl DirectGets {
 
 fn is_intact(replicas: &Replicas, group: u32) -> bool {
     replicas.contains(group) && !replicas.damaged().contains(&group) && !replicas.repairing().contains(&group)
+}
+
+fn has_left(raft: &Raft, replicas: &Replicas, group: u32) -> bool {
+    !raft.is_readable(group) && !replicas.get(group).is_some_and(|replica| replica.is_leader())
+}
+
+fn forward(replicas: &mut Replicas, (account, group): (u32, u32), records: &[u8]) {
+    for record in stream_input::records(records) {
+        let mut message = begin_forward(replicas.outgoing_mut(), account, group);
+        message.subject(|out| out.extend_from_slice(record.subject));
+        message.reply(|out| out.extend_from_slice(record.reply));
+        message.headers(|out| out.extend_from_slice(record.headers));
+        message.payload(|out| out.extend_from_slice(record.payload));
+    }
 }
 
 /// Decides on requests that Raft has not confirmed. Returns `None` if they keep waiting.
@@ -268,6 +301,10 @@ impl Responder {
             Outcome::Answer(_) if replicas.is_busy(group) => (0, 0),
             Outcome::Answer(_) => (self.output.room(group), start_ns + STREAM_TIME_NS.saturating_sub(*spent_ns)),
             Outcome::Refuse(_) => (usize::MAX, u64::MAX),
+            Outcome::Forward(account) => {
+                forward(replicas, (account, group), records);
+                return &[];
+            }
         };
         let rest = replicas.update(group, |stream, effects| {
             let address = Address { account: stream.setup().account, watch: 0 };
@@ -292,7 +329,7 @@ impl Responder {
                             answered => answered.map_err(|cause| cause.refusal()),
                         }
                     }
-                    Outcome::Answer(_) => Err(UNAVAILABLE),
+                    Outcome::Answer(_) | Outcome::Forward(_) => Err(UNAVAILABLE),
                     Outcome::Refuse(status) => Err(status),
                 };
                 match answered {

@@ -338,9 +338,26 @@ impl StreamWorker {
             if !admitted.is_empty() {
                 self.propose_publishes(group, admitted);
             }
-            return self.replicas.reject_publishes(group, refused, &rejection);
+            return self.reject_unless_freeing(group, refused, &rejection);
         }
         self.propose_publishes(group, batch);
+    }
+
+    /// Rejects publishes, except for the markers with which clients delete keys and objects in a full account.
+    #[cold]
+    fn reject_unless_freeing(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
+        let Some(replica) = self.replicas.get(group).filter(|_| rejection.is(ErrorCode::AccountLimitsExceeded)) else {
+            return self.replicas.reject_publishes(group, batch, rejection);
+        };
+        let (mut markers, mut others) = (Vec::new(), Vec::new());
+        for record @ stream_input::Record { subject, headers, payload, .. } in stream_input::records(batch) {
+            let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
+            record.push(if replica.stream().frees_space(&message) { &mut markers } else { &mut others });
+        }
+        self.replicas.reject_publishes(group, &others, rejection);
+        if !markers.is_empty() {
+            self.propose_publishes(group, &markers);
+        }
     }
 
     /// Returns the length of the first messages of a batch that the stream can accept.

@@ -137,6 +137,7 @@ impl StreamWorker {
             Operation::CompleteTransfer { group, forwards_pulls } => {
                 self.transfers.proceed(&mut self.replicas, group, forwards_pulls)
             }
+            Operation::ForwardGets { group, account } => self.direct_gets.set_forwarding(group, account),
             Operation::ConfirmLeadership { group } => {
                 // On success, a later `Ready` carries the response.
                 return self.raft.read_index(group, request_id, now_ns).map(|()| None).map_err(|_| unavailable());

@@ -196,7 +196,13 @@ impl Cluster {
             let Some(worker) = &mut member.worker else { continue };
             worker.run_once(Some(Duration::ZERO));
             worker.checkpoints.finish_running(&mut worker.raft, &mut worker.replicas, true);
-            member.events.extend(member.outbox.take(usize::MAX));
+            for event in member.outbox.take(usize::MAX) {
+                // The control plane would first stop the group's input.
+                if let StreamEvent::TransferChanged { group, is_active: true } = event {
+                    worker.submit(Operation::CompleteTransfer { group, forwards_pulls: false }, 0);
+                }
+                member.events.push(event);
+            }
             for buffer in member.exchange.take_outgoing() {
                 for message in decode_messages(&buffer) {
                     let subject = String::from_utf8_lossy(message.subject).into_owned();

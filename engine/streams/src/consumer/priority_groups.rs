@@ -1,6 +1,7 @@
 //! Priority groups: the pinned client and overflow policies.
 
 use natsfleet_core::collections::hash::Rng;
+use serde::{Deserialize, Serialize};
 
 use super::pull::{PullRequest, NEVER};
 use super::{status, Consumer, ConsumerContext};
@@ -16,7 +17,7 @@ pub(super) fn random_id(rng: &mut Rng, length: usize) -> String {
 }
 
 /// The pinned client, which receives all messages. A consumer's groups share one pin.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize, Serialize)]
 pub(super) struct Pin {
     pub(super) group: Box<str>,
     /// The pin ID that its pull requests must carry.
@@ -99,6 +100,16 @@ impl Consumer {
         ctx.out.events.push(Notification { group, pinned_id, ..NotificationKind::Pinned.of(&self.name) });
         self.leader.pin = Some(pin);
         true
+    }
+
+    /// Continues the pin that the previous leader has sent as a pull request without a reply subject.
+    pub(super) fn adopt_pin(&mut self, body: &[u8], now_ns: i64) {
+        if self.config.priority_policy == PriorityPolicy::PinnedClient && self.leader.pin.is_none() {
+            let until_ns = now_ns.saturating_add(self.config.priority_timeout);
+            let pin = serde_json::from_slice::<Pin>(body).ok();
+            let pin = pin.filter(|pin| self.config.priority_groups.iter().any(|group| **group == *pin.group));
+            self.leader.pin = pin.map(|pin| Pin { until_ns, ..pin });
+        }
     }
 
     /// Removes the pin. Its waiting requests end when there is a message for them.

@@ -146,9 +146,17 @@ impl Consumer {
         self.leader.active_ns = now_ns;
     }
 
-    /// Sends what is left of each pull request to the next leader, as if its client had pulled again.
+    /// Sends the pin and what is left of each pull request to the next leader, as if its client had pulled again.
     pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, now_ns: i64, out: &mut Effects) {
         let (account, last) = (setup.account, self.heartbeat_position());
+        let name = &self.name;
+        let push_subject =
+            |out: &mut Vec<u8>| out.extend(format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", setup.name).bytes());
+        if let Some(pin) = &self.leader.pin {
+            let mut message = begin_forward(&mut out.outgoing, account, setup.group);
+            message.subject(push_subject);
+            message.payload(|out| out.extend(serde_json::to_vec(pin).unwrap_or_default()));
+        }
         for request in self.leader.waiting.take_all() {
             if request.no_wait && request.delivered > 0 {
                 status::send(out, account, &request.inbox, "404 No Messages", None);
@@ -159,8 +167,7 @@ impl Consumer {
                 status::send_heartbeat(out, account, &request.inbox, last, b"");
             }
             let mut message = begin_forward(&mut out.outgoing, account, setup.group);
-            message
-                .subject(|out| out.extend(format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", setup.name, self.name).bytes()));
+            message.subject(push_subject);
             message.reply(|out| out.extend_from_slice(&request.inbox));
             if let Some(scope) = request.read_scope.as_deref() {
                 message.headers(|out| out.extend(ReadScope(scope).append_to(b"")));

@@ -223,7 +223,7 @@ impl Candidate<'_> {
                     let (size, rolls_up) =
                         (contents.size_of(&directives.rewrite(message)), directives.rollup.is_some());
                     let may_make_room = ctx.format >= Format::V7 && self.staged.is_none();
-                    if may_make_room && makes_room(contents.store(), config, message, size, directives.rollup) {
+                    if may_make_room && makes_room(contents.store(), config, message, size) {
                         continue;
                     }
                     if matches!(check, Check::Totals) {

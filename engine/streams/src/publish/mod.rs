@@ -44,7 +44,7 @@ use records::PublisherRecord;
 
 pub(crate) use admission::RECORD_BYTES_MAX;
 pub(crate) use counters::BigInt;
-pub(crate) use validation::{check_discard_new, StagedTotals};
+pub(crate) use validation::{check_discard_new, removed_by_marker, StagedTotals};
 
 /// The protocol with publishing clients: the subject transform, open batches and responses.
 #[derive(Debug, Default)]

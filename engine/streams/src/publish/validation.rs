@@ -109,30 +109,37 @@ pub(super) fn parse_rollup(
     }
 }
 
-/// Returns whether a message deletes or purges a key of a bucket, and removes at least as much as it adds.
+/// Returns the bytes that a message removes if it marks a key or an object of a bucket as deleted.
+pub(crate) fn removed_by_marker(
+    store: &Store<impl BlockStorage>,
+    config: &StreamConfig,
+    message: &InboundMessage<'_>,
+) -> Option<u64> {
+    /// The longest history of a key.
+    const HISTORY_MAX: usize = 64;
+    let is_operation = |(name, value): (&[u8], &[u8])| name == b"KV-Operation" && matches!(value, b"DEL" | b"PURGE");
+    let is_for_key = message.payload.is_empty() && fields(message.headers).any(is_operation);
+    let is_for_object = message.subject.starts_with(b"$O.") && !message.headers.is_empty();
+    let subject = (is_for_key || is_for_object).then(|| store.subject_by_name(message.subject))??;
+    let is_at_limit = config.max_msgs_per_subject > 0 && subject.count as i64 >= config.max_msgs_per_subject;
+    match parse_rollup(config, &PublishHeaders::parse(message.headers)).ok()? {
+        Some(_) => Some(store.seqs_of(subject).take(HISTORY_MAX).filter_map(|seq| store.size_of(seq)).sum()),
+        None if is_for_key && is_at_limit && !config.discard_new_per_subject => {
+            store.size_of(store.first_of(subject.id)?)
+        }
+        None => None,
+    }
+}
+
+/// Returns whether a message of this size is a marker that leaves its stream within its limits, or no fuller.
 pub(super) fn makes_room(
     store: &Store<impl BlockStorage>,
     config: &StreamConfig,
     message: &InboundMessage<'_>,
     size: u64,
-    rollup: Option<Rollup>,
 ) -> bool {
-    /// The longest history of a key.
-    const HISTORY_MAX: usize = 64;
-    let is_marker = |(name, value): (&[u8], &[u8])| name == b"KV-Operation" && matches!(value, b"DEL" | b"PURGE");
     let has_limit = config.max_bytes > 0 || config.max_msgs > 0;
-    if !has_limit || !message.payload.is_empty() || !fields(message.headers).any(is_marker) {
-        return false;
-    }
-    let Some(subject) = store.subject_by_name(message.subject) else { return false };
-    let is_at_limit = config.max_msgs_per_subject > 0 && subject.count as i64 >= config.max_msgs_per_subject;
-    let removed: u64 = match rollup {
-        Some(_) => store.seqs_of(subject).take(HISTORY_MAX).filter_map(|seq| store.size_of(seq)).sum(),
-        None if is_at_limit && !config.discard_new_per_subject => {
-            store.first_of(subject.id).and_then(|oldest| store.size_of(oldest)).unwrap_or(0)
-        }
-        None => return false,
-    };
+    let Some(removed) = has_limit.then(|| removed_by_marker(store, config, message)).flatten() else { return false };
     removed >= size || config.max_bytes <= 0 || store.totals().bytes + size <= config.max_bytes as u64 + removed
 }
 

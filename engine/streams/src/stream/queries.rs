@@ -119,6 +119,13 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.store().message_size(subject, headers, payload)
     }
 
+    /// Returns whether a message deletes a key or an object, and removes at least as many bytes as it adds.
+    pub fn frees_space(&self, message: &crate::entry::InboundMessage<'_>) -> bool {
+        let size = self.message_size(message.subject.len(), message.headers.len(), message.payload.len());
+        crate::publish::removed_by_marker(self.contents.store(), self.config(), message)
+            .is_some_and(|bytes| bytes >= size)
+    }
+
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {

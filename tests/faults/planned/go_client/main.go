@@ -61,6 +61,7 @@ func record(name string, start time.Time, err error) {
 		fmt.Fprintln(os.Stderr, time.Now().Format("15:04:05.000"), "go", name, err)
 	case err != nil:
 		entry.AtReconnect++
+		fmt.Fprintln(os.Stderr, time.Now().Format("15:04:05.000"), "go", name, "at a reconnect", err)
 	case !isOwn:
 		entry.LongestS = max(entry.LongestS, time.Since(start).Seconds())
 	}

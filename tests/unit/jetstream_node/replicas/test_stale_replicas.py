@@ -40,7 +40,7 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         Registry({}),
         store,
         lifecycle=unused,
-        claims=unused,
+        claims=SimpleNamespace(is_enabled=False),
         leaders=LeaderTracker(ME),
         log=Logger(lambda level, text, about: None),
     )

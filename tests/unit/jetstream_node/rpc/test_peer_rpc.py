@@ -43,8 +43,12 @@ def make_rpc(
             execute_on_led_groups=AsyncMock(return_value={}),
         ),
         SimpleNamespace(request=request),
-        SimpleNamespace(online_nodes=lambda: [SimpleNamespace(node_id=number) for number in (1, 2, 3)]),
-        SimpleNamespace(machine=SimpleNamespace(applied=1, by_group={MOVING: SimpleNamespace(settled_peers=(2, 3))})),
+        SimpleNamespace(online_nodes=lambda: [SimpleNamespace(node_id=number) for number in (1, 2, 3)], is_online=bool),
+        SimpleNamespace(
+            machine=SimpleNamespace(
+                applied=1, by_group={MOVING: SimpleNamespace(settled_peers=(2, 3), peers=(1, 2, 3))}
+            )
+        ),
         SimpleNamespace(system=1, subjects=ClusterSubjects(cluster="C", domain="")),
         SimpleNamespace(node_id=1, meta_id=9),
     ]
@@ -69,6 +73,11 @@ async def test_responses_of_other_nodes_still_count(malformed: bytes) -> None:
     usage = b'{"by":2,"done":{"5":{"bytes":3,"consumers":4}}}'
     assert await make_rpc([malformed, usage]).call_leaders([5, 6], GetUsage()) == {5: Usage(3, 4)}
     assert await make_rpc([malformed, b'{"by":2,"done":{"tiers":[]}}']).fetch_led_totals("A") == [LedTotals()]
+
+
+async def test_group_between_two_leaders_is_asked_again(autojump_clock) -> None:
+    rpc = make_rpc([b'{"by":2,"done":{}}'], [b'{"by":3,"done":{"7":{"bytes":3,"consumers":4}}}'])
+    assert await rpc.call_leaders([MOVING], GetUsage()) == {MOVING: Usage(3, 4)}
 
 
 async def test_call_is_repeated_after_the_leader_reported_that_it_is_unavailable() -> None:

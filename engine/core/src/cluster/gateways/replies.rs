@@ -18,6 +18,16 @@ impl Gateways {
         self.is_local_cluster(reply) && self.reply_prefix.get(SERVER_AT..REPLY_AT - 1) == Some(reply.server)
     }
 
+    /// Returns a prefix for a message's reply subject that names this cluster but none of its servers, unless it needs none.
+    pub(crate) fn cluster_reply_prefix(&self, message: &Message<'_>) -> Vec<u8> {
+        if self.outbound.is_empty() || message.reply.is_empty() || message.reply.starts_with(GATEWAY_REPLY_PREFIX) {
+            return Vec::new();
+        }
+        let mut prefix = self.reply_prefix.to_vec();
+        prefix.get_mut(SERVER_AT..REPLY_AT - 1).into_iter().for_each(|server| server.fill(b'_'));
+        prefix
+    }
+
     /// Returns the prefix to add to the reply subject when forwarding to a gateway, or an empty slice.
     pub(crate) fn reply_prefix_for(&self, accounts: &Accounts, subs: &Subscriptions, message: &Message<'_>) -> &[u8] {
         if self.outbound.is_empty() || message.reply.is_empty() || message.reply.starts_with(GATEWAY_REPLY_PREFIX) {

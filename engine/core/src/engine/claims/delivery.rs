@@ -16,10 +16,10 @@ use crate::protocol::{ConnKind, Message};
 use crate::role_link::api_gate::unavailable_response;
 use crate::role_link::api_interest::{ApiInterest, LOCAL_API_PREFIX};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
-use crate::role_link::supercluster::shares_meta_group;
+use crate::role_link::supercluster::{is_stream_request, shares_meta_group};
 use crate::routing::{add_peer, CopyMarks, Dispatcher};
 use crate::subjects::permissions::ReadScope;
-use crate::subjects::reserved::{is_api, is_delivery, may_be_stream_output};
+use crate::subjects::reserved::{is_api, is_delivery, is_direct_get, may_be_stream_output};
 use crate::subjects::sublist::MatchResult;
 
 const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
@@ -201,7 +201,9 @@ impl Engine {
             },
         };
         let open = holder.filter(|holder| self.conns.slot_of(holder.cid) == Some(holder.slot));
-        let reply_prefix = self.gateways.reply_prefix_for(&self.accounts, &self.subs, message).to_vec();
+        // The client may be on any server of this cluster. A reply that names this one could not be routed on from here.
+        let is_placing = is_stream_request(message.subject);
+        let reply_prefix = if is_placing { self.gateways.cluster_reply_prefix(message) } else { Vec::new() };
         let message = Message { reply_prefix: &reply_prefix, ..*message };
         self.send_or_wait(&message, mark, open.map_or(Leader::Awaited(group), Leader::Behind));
         true
@@ -246,7 +248,7 @@ impl Engine {
             };
         }
         let mut targets = MatchResult::default();
-        if matches!(mark, Mark::For(_)) && self.jetstream.slot() == Some(slot) {
+        if matches!(mark, Mark::For(_)) && self.jetstream.slot() == Some(slot) && !is_direct_get(message.subject) {
             // A stream import gives the message another account and subject.
             targets.scope =
                 self.accounts.get(message.account).map(|to| to.subject_scope(message.subject)).unwrap_or_default();

@@ -19,6 +19,8 @@ pub(crate) const WAITING_MAX: u16 = 1024;
 const WAITING_BYTES_MAX: usize = 4 << 20;
 /// An error may come from a stream behind a leafnode. It counts if the own stream has not answered within this time.
 const REJECTION_DELAY_NS: u64 = 250_000_000;
+/// A new leader answers the requests that have waited for it within this time. Repeating them would store them twice.
+const ELECTION_DELAY_NS: u64 = 500_000_000;
 /// Room for the `Nats-Msg-Id` header.
 const MESSAGE_ID_BYTES: usize = 52;
 
@@ -200,8 +202,8 @@ impl Inbound {
         }
     }
 
-    pub fn retry_now(&mut self) {
-        self.batch.iter_mut().for_each(|batch| batch.attempt.hurry(0));
+    pub fn retry_soon(&mut self, host: &impl Host) {
+        self.batch.iter_mut().for_each(|batch| batch.attempt.hurry(host.now_ns() + ELECTION_DELAY_NS));
     }
 
     /// While `is_reading`, no retained message is stored, because an earlier subscription must not find it.

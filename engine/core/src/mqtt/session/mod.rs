@@ -177,7 +177,7 @@ impl Session {
     /// Repeats what a change of stream leader may have lost.
     pub fn resynchronize(&mut self, host: &impl Host) {
         self.record.retry_now();
-        self.inbound.retry_now();
+        self.inbound.retry_soon(host);
         self.outbound.retry_now();
         self.subscriptions.requeue_all(host);
     }

@@ -4,8 +4,10 @@ use crate::connections::Conn;
 use crate::protocol::claim::Mark;
 use crate::protocol::Message;
 use crate::role_link::api_gate::REQUEST_TAG;
-use crate::role_link::stream_input::KIND_BITS;
+use crate::role_link::stream_input::{DIRECT_GET, KIND_BITS};
+use crate::role_link::supercluster::DIRECT_GET_QUEUE;
 use crate::routing::dispatcher::{Dispatcher, FanOut};
+use crate::subjects::reserved::is_direct_get;
 use crate::subjects::sublist::MatchResult;
 
 /// What the copies of a message carry that are not addressed to a leader.
@@ -30,9 +32,9 @@ impl CopyMarks {
 impl Dispatcher<'_> {
     /// Sends a leader's copy to the peers in `targets`.
     pub(crate) fn forward_marked(mut self, message: &Message<'_>, targets: &MatchResult, mark: Mark) -> FanOut {
-        let mark = mark.to_string();
+        let (mark, queue) = (mark.to_string(), is_direct_get(message.subject).then_some(DIRECT_GET_QUEUE));
         for peer in &targets.peers {
-            self.forward(message, targets.peer_prefix(peer), peer, std::iter::once(mark.as_bytes()));
+            self.forward(message, targets.peer_prefix(peer), peer, std::iter::once(mark.as_bytes()).chain(queue));
         }
         self.output.flush_if_over_budget();
         self.outcome
@@ -43,7 +45,8 @@ impl Dispatcher<'_> {
 pub(super) fn admits(queues: &[u8], tag: u64) -> bool {
     let number = u32::try_from(tag).ok().map(|tag| tag >> KIND_BITS);
     Mark::all_in(queues).all(|mark| match mark {
-        Mark::For(group) => number == Some(group.number()),
+        // The member of the direct gets' queue group that was chosen may be a mirror.
+        Mark::For(group) => number == Some(group.number()) || tag & ((1 << KIND_BITS) - 1) == u64::from(DIRECT_GET),
         Mark::Not(group) => number != Some(group.number()),
         Mark::Ask(_) => tag == REQUEST_TAG,
         Mark::Asked => tag != REQUEST_TAG,

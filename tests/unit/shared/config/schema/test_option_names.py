@@ -55,7 +55,7 @@ NATSFLEET_ONLY = {
     "gateway": {"ping_interval", "ping_max"},
     "websocket": {"proxy_protocol"},
     "user": {"limits"},
-    "limits": {"max_msgs_per_sec", "max_bytes_per_sec", "per_user"},
+    "limits": {"max_msgs_per_sec", "max_bytes_per_sec", "over_rate", "per_user"},
 }
 
 
