@@ -3,8 +3,10 @@
 import json
 import re
 import signal
+from contextlib import suppress
 
 import pytest
+import trio
 
 from tests.durability.format_7_state import PURGE, fill_bucket
 from tests.durability.operated import ACCOUNTS, RECOVERY_S, OperatedCluster
@@ -207,24 +209,21 @@ async def test_lame_duck_reads_what_a_rate_limit_has_delayed(fleet):
         await receive_in_order(js.client, 3000)
 
 
-async def test_lame_duck_answers_a_client_before_it_closes_it(fleet):
-    server = start(fleet, 'lame_duck_grace_period: "1s", lame_duck_duration: "30s"')
-    async with raw_client(server) as idle, raw_client(server) as asker, raw_client(server) as service:
-        for client in (idle, asker, service):
-            await client.connect(protocol=1)
-        await asker.subscribe("answer")
-        await service.subscribe("question")
+async def test_lame_duck_answers_all_that_it_has_read(fleet):
+    server, answered = start(fleet, 'lame_duck_grace_period: "1s", lame_duck_duration: "30s"'), 0
+    async with jetstream_client(server) as js:
+        await js.create_stream("S")
+        for _ in range(20):
+            await js.send("S.a")
         server.signal(signal.SIGUSR2)
-        for client in (idle, asker, service):
-            await client.expect_info(ldm=True)
-        # Each has an open request. The node has begun to close clients once the idle one is gone.
-        await asker.send(b"PUB question answer 0\r\n\r\n")
-        await service.expect_message()
-        await service.publish("nobody", reply="never")
-        await idle.expect_closed(within_s=RECOVERY_S)
-        await service.send(b"PUB answer 4\r\nlate\r\n")
-        assert (await asker.expect_message()).payload == b"late"
-        await asker.expect_closed(within_s=RECOVERY_S)
+        while item := await js.client.next_item():
+            answered += item.startswith(b"MSG ")
+            with suppress(trio.BrokenResourceError):
+                await js.send("S.a")
+    await trio.to_thread.run_sync(server.wait_exit)
+    fleet.restart("n1")
+    async with jetstream_client(fleet["n1"]) as js:
+        assert (await js.state("S"))["messages"] == answered
 
 
 def test_store_directory_that_is_a_file_is_named(tmp_path):
