@@ -125,6 +125,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Che
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes or any_step or memory_streams_are_full"
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 3 --dist worksteal -m "long and not real" tests
 	$(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations/previous_release.py
+	$(BIN)/python -m tests.faults.planned
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --damage 1 --runs $$(($(CYCLES) * 100))

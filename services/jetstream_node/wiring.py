@@ -279,6 +279,7 @@ def build_api(core: Core) -> Api:
             capacity=capacity,
             settings=settings,
             machine=core.meta.machine,
+            interest=core.interest,
             metadata=MetadataCheck(
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),

@@ -130,6 +130,17 @@ async def test_open_pull_follows_a_move_to_another_cluster(fleet):
         assert (await worker.next_delivery()).payload == b"job"
 
 
+async def test_only_one_of_simultaneous_subscribers_gets_a_push_consumer(fleet):
+    async with jetstream_client(start(fleet)) as js:
+        await js.create_stream("S")
+        await js.client.send(b"".join(b"SUB to.%d %d\r\n" % (number, number) for number in range(10)))
+        for name in "ABCDEFGHIJ":
+            for number in range(10):
+                body = {"stream_name": "S", "config": {"durable_name": name, "deliver_subject": f"to.{number}"}}
+                await js.send(f"$JS.API.CONSUMER.CREATE.S.{name}", json.dumps(body).encode())
+            assert ["error" in (await js.client.expect_message()).json() for _ in range(10)] == [False] + [True] * 9
+
+
 async def test_large_pull_waits_for_its_reader(fleet):
     server, count = start(fleet, 'max_pending: 32MB, write_deadline: "1s"'), 100
     async with jetstream_client(server) as js, jetstream_client(server) as reader:

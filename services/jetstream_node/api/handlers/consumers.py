@@ -28,6 +28,7 @@ from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import short_hash
+from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.engine import commands, queries
 from services.shared.engine.commands import PauseResult
@@ -43,7 +44,16 @@ ACTIONS: Final = ("", "create", "update")
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = ("_capacity", "_info_builder", "_lifecycle", "_machine", "_metadata", "_settings", "_store")
+    __slots__ = (
+        "_capacity",
+        "_info_builder",
+        "_interest",
+        "_lifecycle",
+        "_machine",
+        "_metadata",
+        "_settings",
+        "_store",
+    )
 
     def __init__(
         self,
@@ -55,7 +65,9 @@ class ConsumerHandlers:
         settings: NodeSettings,
         metadata: MetadataCheck,
         machine: MetaStateMachine,
+        interest: InterestWatches,
     ) -> None:
+        self._interest = interest
         self._machine = machine
         self._lifecycle = lifecycle
         self._store = store
@@ -138,7 +150,8 @@ class ConsumerHandlers:
             read_scope.check_consumer(existing.config, stream.config)
             if action == "create" and existing.config != config:
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
-            bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)
+            is_redirected = existing.config.deliver_subject != config.deliver_subject
+            bound = is_redirected and (await self._query_with_interest(account, stream, existing)).push_bound
             _check_workqueue(stream, index, config, name=name, is_new=False)
             config = validation.validate_update(existing.config, config, bound=bound)
         if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
@@ -167,9 +180,11 @@ class ConsumerHandlers:
         candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending)
         return replace(server_limits, max_ack_pending=min(limit for limit in candidates if limit > 0))
 
-    async def _is_bound(self, stream: Stream, consumer: Consumer) -> bool:
-        view = await self._query(stream, consumer.name)
-        return view.push_bound
+    async def _query_with_interest(self, account: Account, stream: Stream, consumer: Consumer) -> ConsumerView:
+        """The router may not have reported the subscriber of a push consumer that has only just been created."""
+        if consumer.config.deliver_subject:
+            await self._interest.flush(account.number)
+        return await self._query(stream, consumer.name)
 
     async def _query(self, stream: Stream, name: str) -> ConsumerView:
         return await self._store.query(stream.group, queries.Consumer(name))
@@ -210,7 +225,7 @@ class ConsumerHandlers:
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
         stream, consumer = request.consumer()
-        view = await self._query(stream, consumer.name)
+        view = await self._query_with_interest(request.account, stream, consumer)
         return await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
 
     async def delete(self, request: Request) -> Success:
