@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 pub(crate) struct FlushRequest {
     pub cid: u64,
     pub id: u64,
+    /// The routes must be flushed before that. A copy that is still on its way to a subscriber has no mark, and would be
+    /// stored again if the subscriber's node became the leader first.
+    pub flushes_routes: bool,
 }
 
 #[derive(Debug)]

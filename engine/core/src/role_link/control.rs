@@ -93,12 +93,14 @@ impl<'a> Control<'a> {
     }
 }
 
-/// The `CTL` lines about claims. `Suspend` and `Done` also cross routes and gateways.
+/// The `CTL` lines about claims. `Suspend`, `Flush` and `Done` also cross routes and gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimControl {
     /// The sender's claims of the group end, and its messages must wait for the next ones. Unless `id` is 0, the receiver
     /// confirms this behind all messages that will still reach the sender.
     Suspend { id: u64, group: GroupKey },
+    /// To another router: confirm once the messages before this line have reached the routers that they are for.
+    Flush { id: u64 },
     /// To the router: the group's stream has been deleted.
     End { group: GroupKey },
     /// To the router: confirm when no message waits for a leader any more.
@@ -115,6 +117,7 @@ impl ClaimControl {
         let mut number = || parse_number(tokens.next()?);
         Some(match verb {
             b"SUSPEND" => Self::Suspend { id: number()?, group: GroupKey(number()?) },
+            b"FLUSH" => Self::Flush { id: number()? },
             b"END" => Self::End { group: GroupKey(number()?) },
             b"AWAIT" => Self::AwaitForwarding { id: number()? },
             b"DONE" => Self::Done { id: number()? },
@@ -126,6 +129,7 @@ impl ClaimControl {
     pub fn encode(self) -> Vec<u8> {
         let line = match self {
             Self::Suspend { id, group } => format!("CTL SUSPEND {id} {}\r\n", group.0),
+            Self::Flush { id } => format!("CTL FLUSH {id}\r\n"),
             Self::End { group } => format!("CTL END {}\r\n", group.0),
             Self::AwaitForwarding { id } => format!("CTL AWAIT {id}\r\n"),
             Self::Done { id } => format!("CTL DONE {id}\r\n"),

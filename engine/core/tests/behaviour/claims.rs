@@ -168,14 +168,19 @@ impl Network {
         net.routers[0].connection_lost(net.links[0].1, CloseReason::ClientClosed, "");
         net.routers[0].remove_conn(net.links[0].1);
         net.wires.retain(|wire| wire.from != net.links[0]);
+        net.settle();
         net.pass(1);
         net
     }
 }
 
-/// Returns the payloads in a connection's output, which all start with `#`.
+/// Returns the payloads in a connection's output, which all start with `#`. A jetstream_node obeys the mark `NOT`.
 fn payloads(output: &str) -> Vec<String> {
-    output.lines().filter(|line| line.starts_with('#')).map(String::from).collect()
+    let messages = output.lines().zip(output.lines().skip(1));
+    messages
+        .filter(|(line, next)| next.starts_with('#') && !line.contains(".NOT."))
+        .map(|(_, next)| next.into())
+        .collect()
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -206,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(58), ..ProptestConfig::default() })]
 
     #[test]
-    fn each_message_reaches_a_serving_leader_once_and_in_order(steps in prop::collection::vec(step(), 1..200)) {
+    fn each_message_reaches_a_serving_leader_once_and_in_order(steps in prop::collection::vec(step(), 1..400)) {
         let mut net = Network::new();
         net.send(net.clients[1], "SUB orders 2\r\n");
         net.claim(0);
@@ -293,5 +298,5 @@ fn waiting_messages_take_limited_memory() {
     let refused = net.read(net.clients[1]).matches("10008").count();
     net.claim(1);
     net.settle();
-    assert_eq!((refused, payloads(&net.read(net.links[1])).len()), (9, 31));
+    assert_eq!((refused, payloads(&net.read(net.links[1])).len()), (8, 32));
 }

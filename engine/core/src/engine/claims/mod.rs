@@ -103,12 +103,14 @@ impl Engine {
             }
             ClaimControl::Suspend { id, group } => {
                 let is_own = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.conn == slot);
-                let subs = self.claims.table.subs_of(group).filter(is_own).collect();
-                self.suspend(kind, group, subs, (id != 0).then_some(FlushRequest { cid, id }));
+                let subs: Vec<u32> = self.claims.table.subs_of(group).filter(is_own).collect();
+                let request = (id != 0).then_some(FlushRequest { cid, id, flushes_routes: !subs.is_empty() });
+                self.suspend((slot, kind), group, subs, request);
             }
+            ClaimControl::Flush { id } => self.confirm(FlushRequest { cid, id, flushes_routes: kind.is_gateway() }),
             ClaimControl::End { group } => self.end_group(group, now_ns),
             ClaimControl::AwaitForwarding { id } => {
-                self.claims.forwarding_request = Some(FlushRequest { cid, id });
+                self.claims.forwarding_request = Some(FlushRequest { cid, id, flushes_routes: false });
                 self.confirm_forwarding();
             }
         }
@@ -124,21 +126,31 @@ impl Engine {
                 by_group.entry(claim.group).or_default().push(sub);
             }
         }
-        by_group.into_iter().for_each(|(group, subs)| self.suspend(kind, group, subs, None));
+        by_group.into_iter().for_each(|(group, subs)| self.suspend((slot, kind), group, subs, None));
         self.claims.flushes.on_closed(slot).into_iter().for_each(|request| self.confirm(request));
     }
 
     /// Replaces the claims in `subs`, which one connection has, with placeholders. The routers that have learned of the
     /// claims from this one do the same before they see them withdrawn.
-    fn suspend(&mut self, from: ConnKind, group: GroupKey, subs: Vec<u32>, request: Option<FlushRequest>) {
+    fn suspend(
+        &mut self,
+        (origin, from): (u32, ConnKind),
+        group: GroupKey,
+        subs: Vec<u32>,
+        request: Option<FlushRequest>,
+    ) {
         let routes = self.routes.peers().iter().filter(|_| from == ConnKind::JetStream);
         let gateways = self.gateways.inbound().iter().filter(|_| !from.is_gateway());
         let next: Vec<u32> = routes.chain(gateways).copied().filter(|&slot| self.has_followed_claims(slot)).collect();
-        let id = match request {
-            Some(request) if !next.is_empty() => self.claims.flushes.start(request, next.clone()),
-            _ => 0,
-        };
+        let is_flushed = |&slot: &u32| slot != origin && self.has_followed_claims(slot);
+        let outbound =
+            self.gateways.outbound().iter().filter(|_| request.is_some_and(|request| request.flushes_routes));
+        let flushed: Vec<u32> = outbound.copied().filter(is_flushed).collect();
+        let pending = [&next[..], &flushed].concat();
+        let id =
+            request.filter(|_| !pending.is_empty()).map_or(0, |request| self.claims.flushes.start(request, pending));
         next.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Suspend { id, group }.encode()));
+        flushed.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
         let holder = subs.first().and_then(|&sub| self.holder_of(self.subs.get(sub)?));
         if let Some(holder) = holder.filter(|holder| self.follows_claims_of(holder)) {
             if self.claims.table.suspend(holder) {
@@ -149,7 +161,7 @@ impl Engine {
             }
         }
         subs.into_iter().for_each(|sub| self.remove_sub(sub));
-        request.filter(|_| next.is_empty()).into_iter().for_each(|request| self.confirm(request));
+        request.filter(|_| id == 0).into_iter().for_each(|request| self.confirm(request));
     }
 
     /// Adds interest that leafnodes, gateways and this node's other routers take for that of another server.
@@ -168,9 +180,15 @@ impl Engine {
         }
     }
 
-    fn confirm(&mut self, FlushRequest { cid, id }: FlushRequest) {
-        if let Some(slot) = self.conns.slot_of(cid) {
-            self.conns.send(slot, &ClaimControl::Done { id }.encode());
+    fn confirm(&mut self, request: FlushRequest) {
+        let routes =
+            self.routes.peers().iter().filter(|&&slot| request.flushes_routes && self.has_followed_claims(slot));
+        let routes: Vec<u32> = routes.copied().collect();
+        if !routes.is_empty() {
+            let id = self.claims.flushes.start(FlushRequest { flushes_routes: false, ..request }, routes.clone());
+            routes.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
+        } else if let Some(slot) = self.conns.slot_of(request.cid) {
+            self.conns.send(slot, &ClaimControl::Done { id: request.id }.encode());
         }
     }
 

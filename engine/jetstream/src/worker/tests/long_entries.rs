@@ -64,8 +64,9 @@ fn replica_that_is_elected_during_a_purge_leads_once_it_has_finished() {
     let (mut cluster, _) = Cluster::with_stream(3);
     let old = cluster.begin_purge();
     let new = old % 3 + 1;
-    // The second request skips the wait for outstanding acks.
-    (0..2).for_each(|_| cluster.worker(old).submit(Operation::TransferLeadership { group: GROUP, node: new }, 0));
+    // A planned transfer would wait for the purge.
+    let (to, worker) = (cluster.worker(new).raft.status(GROUP, 0).unwrap().me, cluster.worker(old));
+    worker.raft.transfer_leadership(GROUP, to, worker.clock.elapsed_ns()).unwrap();
     cluster.wait_for("the election", |cluster| cluster.worker(new).raft.role(GROUP) == Some(Role::Leader));
     assert!(cluster.is_busy(new), "the purge is too short for this test");
     cluster.wait_for("the new leader", |cluster| cluster.worker(new).replicas.get(GROUP).unwrap().is_leader());
