@@ -1,5 +1,6 @@
 """What a client has asked for is done, although the client is slow or reconnects, or the bucket is full or busy."""
 
+import itertools
 import json
 import re
 import signal
@@ -139,6 +140,23 @@ async def test_only_one_of_simultaneous_subscribers_gets_a_push_consumer(fleet):
                 body = {"stream_name": "S", "config": {"durable_name": name, "deliver_subject": f"to.{number}"}}
                 await js.send(f"$JS.API.CONSUMER.CREATE.S.{name}", json.dumps(body).encode())
             assert ["error" in (await js.client.expect_message()).json() for _ in range(10)] == [False] + [True] * 9
+
+
+async def test_publishes_wait_for_the_stream_that_their_client_is_creating(fleet):
+    async with jetstream_client(start(fleet)) as js:
+
+        async def is_stored_in_order():
+            """On a busy machine, a creation can take longer than the wait."""
+            name = next(names)
+            await js.send(f"$JS.API.STREAM.CREATE.{name}", json.dumps({"name": name}).encode())
+            replies = [await js.send(name) for _ in range(3)]
+            answers = {each.subject: each for each in [await js.client.expect_message() for _ in range(4)]}
+            return [answers[reply].payload and answers[reply].json()["seq"] for reply in replies] == [1, 2, 3]
+
+        names = (f"S{number}" for number in itertools.count())
+        await eventually(is_stored_in_order)
+        await js.create_stream("LAST")
+        assert b"503" in (await js.request("nobody")).header
 
 
 async def test_large_pull_waits_for_its_reader(fleet):

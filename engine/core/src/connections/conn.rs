@@ -88,6 +88,8 @@ pub struct Conn {
     pub(crate) filters_deliveries: bool,
     /// Consumers are held for its current backlog, so it may take longer than the write deadline to read that.
     pub(crate) is_paced: bool,
+    /// Until this time, a stream that the client has asked to create may not have its interest yet.
+    pub(crate) creating_until_ns: u64,
     /// Set on a client in lame duck mode.
     pub(crate) unanswered: Option<Box<Unanswered>>,
     /// It has no socket, and its subscriptions stand in for leaders. Each sid starts with the group's key.
@@ -151,6 +153,7 @@ impl Conn {
             retry_write: false,
             filters_deliveries: false,
             is_paced: false,
+            creating_until_ns: 0,
             unanswered: None,
             owns_placeholders: false,
         }

@@ -61,6 +61,11 @@ impl Engine {
             at = self.batch.publish(&mut self.conns, &mut self.accounts, &mut self.subs, slot, (buffer, at), &limits);
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
                 Parsed::Frame(frame, used) => {
+                    if matches!(&frame, Frame::Publish(p) if !p.reply.is_empty() && self.awaits_new_stream(slot, p, now_ns))
+                    {
+                        need = 0;
+                        break;
+                    }
                     let verdict =
                         if is_watched { self.screen_frame(slot, &frame, used, now_ns) } else { Verdict::Process };
                     if verdict == Verdict::Wait {

@@ -27,6 +27,7 @@ mod local_interest;
 mod matching;
 mod monitoring;
 mod mqtt;
+mod new_streams;
 mod output;
 mod publish;
 mod rate_limits;
@@ -72,6 +73,9 @@ pub struct Engine {
     router: RouterLink,
     claims: claims::ClaimState,
     evictions: lame_duck::Evictions,
+    awaited_streams: new_streams::AwaitedStreams,
+    /// Clients whose paused input may continue.
+    resumed: Vec<u64>,
     holds: Holds,
     rates: rate_limits::RateLimits,
     mqtt: mqtt::Mqtt,
@@ -107,6 +111,8 @@ impl Engine {
             router: RouterLink::default(),
             claims: Default::default(),
             evictions: Default::default(),
+            awaited_streams: Default::default(),
+            resumed: Vec::new(),
             holds: Holds::default(),
             rates: Default::default(),
             mqtt: mqtt::Mqtt::default(),

@@ -15,6 +15,7 @@ impl Engine {
             self.router.next_due_ns(),
             self.claims.next_due_ns(),
             self.evictions.next_due_ns(),
+            self.awaited_streams.next_due_ns(),
             self.holds.next_due_ns(),
             self.rates.table.next_due_ns(),
             self.next_mqtt_due_ns(),
@@ -22,6 +23,11 @@ impl Engine {
         .into_iter()
         .flatten()
         .min()
+    }
+
+    /// Returns the IDs of the clients whose paused input may continue.
+    pub fn take_resumed(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.resumed)
     }
 
     /// Runs all timers that are due at `now_ns`.
@@ -54,6 +60,7 @@ impl Engine {
         self.jetstream.release_backlogs(&mut self.conns);
         self.tick_claims(now_ns);
         self.tick_evictions(now_ns);
+        self.tick_awaited_streams(now_ns);
         self.tick_holds(now_ns);
         self.tick_rate_limits(now_ns);
     }

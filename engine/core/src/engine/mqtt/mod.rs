@@ -65,8 +65,6 @@ pub(super) struct Mqtt {
     runnable: Vec<u64>,
     /// An entry is stale unless it matches the session's `timer_ns`.
     timers: BinaryHeap<Reverse<(u64, u64)>>,
-    /// Connections whose input may continue.
-    resumed: Vec<u64>,
     totals: MqttTotals,
     /// Reused for the subject of a publish, and for a message in NATS format.
     subject: Vec<u8>,
@@ -93,13 +91,8 @@ impl Mqtt {
 }
 
 impl Engine {
-    /// Returns the client IDs of MQTT connections whose paused input may continue.
-    pub fn take_resumed(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.mqtt.resumed)
-    }
-
     pub(super) fn next_mqtt_due_ns(&self) -> Option<u64> {
-        if !self.mqtt.runnable.is_empty() || !self.mqtt.resumed.is_empty() || self.conns.has_mqtt_arrivals() {
+        if !self.mqtt.runnable.is_empty() || !self.resumed.is_empty() || self.conns.has_mqtt_arrivals() {
             return Some(0);
         }
         self.mqtt.timers.peek().map(|Reverse((due_ns, _))| *due_ns)
@@ -215,7 +208,7 @@ impl Engine {
                 if std::mem::replace(&mut conn.paused, !entry.session.accepts_input()) && !conn.paused {
                     // The pause does not count as silence.
                     conn.last_in_ns = now_ns;
-                    self.mqtt.resumed.push(cid);
+                    self.resumed.push(cid);
                 }
             }
         }
