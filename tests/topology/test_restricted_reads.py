@@ -134,6 +134,8 @@ async def test_binding_to_a_push_consumer_neither_reads_nor_loses_messages(serve
         limits = {"max_deliver": 1, "ack_wait": 3600 * 10**9} if ack_policy == "explicit" else {}
         config = {"deliver_subject": deliver, "filter_subjects": filters, "ack_policy": ack_policy, **limits}
         await admin.create_consumer(name, "PUSH", **config)
+        # A hub drops a leafnode's pull until it has the consumer's interest, which this response follows.
+        await reader.api(f"STREAM.INFO.{name}")
         # Across a gateway, the consumer's interest and its deliveries use different connections.
         assert await reader.read(f"CONSUMER.MSG.NEXT.{name}.PUSH") == "409 Consumer is push based"
         await reader.client.send(f"SUB {deliver} 1\r\n".encode())

@@ -224,6 +224,8 @@ fn backup_has_the_exact_position_and_an_earlier_one_for_other_servers() {
     restored.command(json!({"set_state": {"name": "c", "state": state}})).unwrap();
     assert_eq!(restored.counts(), harness.counts());
     assert_eq!(restored.available(), [1, 3]);
+    // The message has been delivered twice, and its key stays busy until both workers have answered.
+    restored.inject(InboundKind::Ack, "$JS.ACK.S.c.2.3.1.0.0", "", b"+ACK");
     assert_eq!(restored.after_response(3, "+ACK"), [4]);
 }
 
