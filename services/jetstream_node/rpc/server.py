@@ -111,14 +111,12 @@ class RpcServer:
         return None if request.group is None else await self._call(request.group, request, data)
 
     async def _call(self, group: int, request: RpcRequest, data: bytes) -> RpcResponse | None:
-        was_changing = self._leaders.is_transferring(group) and self._leaders.leader_of(group) in (
-            0,
-            self._leaders.local_id,
-        )
+        knows_successor = self._leaders.leader_of(group) not in (0, self._leaders.local_id)
+        was_handing_over = self._leaders.is_transferring(group) and not knows_successor
         if await self.leads(group):
             return self._succeed(await self.execute(group, decode_peer_call(request.call), data))
         # The next leader may have left the call to this node, so the caller must repeat it.
-        if was_changing and self._leaders.leader_of(group) and decode_peer_call(request.call).is_retryable:
+        if was_handing_over and self._leaders.leader_of(group) and decode_peer_call(request.call).is_retryable:
             raise ApiError(ErrorCode.UNAVAILABLE)
         return None
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.leafnodes.credentials import Secret, parse_credentials
-from services.router.leafnodes.hub_switch import POLL_S, HubSwitch
+from services.router.leafnodes.hub_switch import HUB_DELAY_S, HubSwitch
 from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import (
     LeafEstablished,
@@ -161,7 +161,7 @@ class RemoteConnector:
 
     async def _switch(self, old: int, closed: trio.Event) -> tuple[int, trio.Event]:
         """Try each URL once, and the present one last. Return the connection that there is afterwards."""
-        await trio.sleep(POLL_S)  # the hub node closes its listener
+        await trio.sleep(HUB_DELAY_S)  # the hub node closes its listener
         async with trio.open_nursery() as nursery:
             switch = self._host.prepare_switch(old, closed, nursery)
             for url in sorted([*self._configured, *self._discovered], key=lambda url: url == self._url):

@@ -13,10 +13,12 @@ ANSWERS_S: Final = 0.25
 """The old connection stays open for this long and two round trips, to bring the responses to the last requests."""
 PAUSE_MAX_S: Final = 3.0
 POLL_S: Final = 0.05
+HUB_DELAY_S: Final = 0.05
+"""Time for the hub to close a listener, or to tell its other nodes that a connection has ended."""
 
 
 class HubSwitch:
-    """The end of one connection to a hub. Without one, the account's clients would get "no responders"."""
+    """Pauses an account's clients while its hub connection is replaced, so that they do not get "no responders"."""
 
     def __init__(self, engine: ForwardingEngine, cid: int, closed: trio.Event, nursery: trio.Nursery) -> None:
         self._engine = engine
@@ -35,7 +37,7 @@ class HubSwitch:
         self._engine.close(self._cid, CloseReason.CLIENT_CLOSED)
         await self._closed.wait()
         # The hub's other nodes must see this connection end, or they would take the next one for a loop.
-        await trio.sleep(POLL_S)
+        await trio.sleep(HUB_DELAY_S)
 
     async def finish(self, cid: int | None) -> None:
         """Resume the clients, once the new connection, if there is one, has brought the hub's interest."""

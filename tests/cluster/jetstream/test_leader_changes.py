@@ -35,7 +35,7 @@ async def test_writes_wait_for_new_leader(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("request_subject", ["STREAM.NAMES", "STREAM.INFO.S"])
 async def test_no_request_is_lost_during_stepdown(tmp_path: Path, request_subject: str) -> None:
-    """Every node receives the request, and each could assume that another node will respond."""
+    """The requests arrive between two leaders."""
     async with jetstream_cluster(tmp_path, more=ACCOUNTS) as cluster, cluster.client("n1") as js:
         await js.create_stream("S", num_replicas=3)
         async with system_client(cluster.servers["n2"]) as system, raw_client(cluster.servers["n1"]) as raw:
