@@ -82,6 +82,12 @@ def get_client_log(server: Server, client: RawClient) -> list[str]:
     return [line.partition(mark)[2] for line in server.log_text().splitlines() if mark in line]
 
 
+async def wait_for_client_log(server: Server, client: RawClient, count: int) -> list[str]:
+    """The supervisor writes the router's log lines, so a client can have its answer before they are written."""
+    await eventually(lambda: len(get_client_log(server, client)) >= count, what=f"{count} log lines about the client")
+    return get_client_log(server, client)
+
+
 async def wait_for_close_reason(server: Server, client: RawClient) -> str:
 
     def find_line() -> str:
@@ -103,7 +109,7 @@ async def test_tls_handshake_is_logged(
         context.maximum_version = ssl.TLSVersion.TLSv1_3 if version == "1.3" else ssl.TLSVersion.TLSv1_2
         client = await dial(server, tls=context, tls_first=first)
         await client.connect()
-        lines = get_client_log(server, client)
+        lines = await wait_for_client_log(server, client, count=4)
         assert lines[:3] == [
             "Client connection created",
             "Starting TLS client connection handshake",
