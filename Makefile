@@ -5,6 +5,7 @@ PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys
 VENV := .venv
 CYCLES ?= 3
 PREVIOUS_RELEASE := d21e9285977d33a0c9c77be6c5a69be3bd9e615b
+OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 # Link-time optimization of the engine. Tests and lint use `off`, which cuts build time by a quarter. Other targets then
@@ -84,10 +85,12 @@ cluster: build ## Build and start the three nodes of docker-compose.yml as plain
 
 wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for the container tests
 
-# The last release, built from the repository's history for the rolling upgrade test of `make faults`.
-.tools/previous/.wheel: | $(VENV)/.builder
+# The last release, and the oldest that upgrades node by node. They are built from the repository's history for `make faults`.
+.tools/previous/.wheel: RELEASE := $(PREVIOUS_RELEASE)
+.tools/oldest/.wheel: RELEASE := $(OLDEST_RELEASE)
+.tools/previous/.wheel .tools/oldest/.wheel: | $(VENV)/.builder
 	@mkdir -p $(@D)/source
-	git archive $(PREVIOUS_RELEASE) | tar --extract --touch --directory $(@D)/source
+	git archive $(RELEASE) | tar --extract --touch --directory $(@D)/source
 	. $(BIN)/activate && cd $(@D)/source && CARGO_PROFILE_RELEASE_LTO=off maturin build --release --locked --quiet --out dist
 	@$(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint $(@D)/source/requirements.lock $(@D)/source/dist/*.whl
@@ -103,7 +106,7 @@ test-all: check-test-prerequisites ## Build, then run the tests that `make test`
 	.ci/stages rest
 
 test-docker: build tools wheel ## Run the container tests on this host's Docker engine instead of the stand-in. Needs root, and ports 4222 to 8225 free
-	$(BIN)/python -m pytest -q --docker -o faulthandler_timeout=0 $(addprefix tests/operations/test_,$(addsuffix .py,image compose compose_upgrade helm memory_limit))
+	$(BIN)/python -m pytest -q --docker -o faulthandler_timeout=0 $(addprefix tests/operations/test_,$(addsuffix .py,image compose compose_upgrade compose_changes production helm memory_limit))
 
 test-pythons: build tools wheel ## Test the wheel with the interpreters in PYTHONS, the first also with the lowest dependencies
 	$(BIN)/python -m tests.operations.other_pythons $(or $(PYTHONS),$(PYTHON))
@@ -116,7 +119,7 @@ oracle: check-test-prerequisites build tools wheel ## Check the tests' expectati
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
 	$(BIN)/python -m tests.operations.generated_migrations --count 200
 
-faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
+faults: check-test-prerequisites build tools wheel .tools/previous/.wheel .tools/oldest/.wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or key_order or schedule or test_repair or test_catch_up"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -o faulthandler_timeout=0 tests/cluster/mqtt/test_shared_subscriptions.py -k killed_worker
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
@@ -124,7 +127,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel ## Che
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes or any_step or memory_streams_are_full"
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 3 --dist worksteal -m "long and not real" tests
-	$(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations/previous_release.py
+	$(BIN)/python -m pytest -q -n 2 -rP -o faulthandler_timeout=0 tests/operations/previous_release.py
 	$(BIN)/python -m tests.faults.planned
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000

@@ -5,6 +5,7 @@
 #   docker compose --profile monitoring --profile edge up
 #
 # deploy/compose has the nodes' settings, and override files for operator mode, for one container per role and for MQTT.
+# Your own settings and certificates go into ./local (docs/howto/production.md).
 services:
   # Generates the secrets on the first start.
   init:
@@ -32,14 +33,26 @@ services:
     extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n3}
     depends_on: {init: {condition: service_completed_successfully}}
 
+  # Runs a command beside n1: docker compose run --rm --no-deps tools backup /backups/nats --all-accounts --local
+  tools:
+    profiles: [tools]
+    extends: {file: deploy/compose/nodes.yml, service: container}
+    entrypoint: [natsfleet]
+    network_mode: service:n1
+    healthcheck: {disable: true}
+    volumes: ["n1:/var/lib/natsfleet:ro", "./local:/etc/natsfleet/local:ro", "./backups:/backups"]
+
   edge:
     profiles: [edge]
     extends: {file: deploy/compose/nodes.yml, service: server}
     depends_on: {init: {condition: service_completed_successfully}}
     command: [-c, "edge/edge${NATS_TOKEN:+-token}.conf"]
-    environment: {EDGE_NAME: edge}
+    environment: {EDGE_NAME: edge, NATSFLEET_CONFIG_DIR: local/edge}
     ports: ["127.0.0.1:4225:4222", "127.0.0.1:8225:8222"]
-    volumes: ["edge:/var/lib/natsfleet", "edge-secrets:/etc/natsfleet/edge-secrets:ro"]
+    volumes:
+      - edge:/var/lib/natsfleet
+      - edge-secrets:/etc/natsfleet/edge-secrets:ro
+      - ./local/edge:/etc/natsfleet/local/edge:ro
   edge-streams:
     profiles: [edge]
     image: ${NATS_BOX_IMAGE:-natsio/nats-box:0.19.7}

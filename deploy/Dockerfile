@@ -45,6 +45,8 @@ COPY deploy/configs/container.conf deploy/configs/service.conf /usr/share/natsfl
 COPY deploy/cluster /etc/natsfleet/cluster
 COPY deploy/edge /etc/natsfleet/edge
 VOLUME /var/lib/natsfleet
+# With this, `natsfleet status`, `health`, `admin` and `store` find the container's node.
+ENV NATSFLEET_DATA_DIR=/var/lib/natsfleet
 EXPOSE 4222 6222 7422 8222
 # Check the readiness records. They need no monitoring port, and an open port does not show that every role is ready.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["natsfleet", "status", "--all", "--roles-only"]

@@ -32,7 +32,8 @@ services:
       CLUSTER_LISTEN: 0.0.0.0:6222
       LEAFNODE_LISTEN: 0.0.0.0:7422
       NATS_NKEY: secrets/system.nk
-    volumes: ["secrets:/etc/natsfleet/secrets:ro"]
+      NATSFLEET_CONFIG_DIR: local
+    volumes: ["secrets:/etc/natsfleet/secrets:ro", "../../local:/etc/natsfleet/local:ro"]
   n1:
     extends: node
     labels: {natsfleet.node: n1}

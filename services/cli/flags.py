@@ -41,6 +41,7 @@ class CheckConfig(Struct, frozen=True, kw_only=True):
     """Validate a configuration file with these flags, and exit (`-t`)."""
 
     flags: FlagOverrides
+    with_summary: bool = False
 
 
 class CheckReload(Struct, frozen=True, kw_only=True):
@@ -81,11 +82,11 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
         if not values.get("config_file") or not values["reload_candidate"]:
             return build_error_exit("--test_reload needs the new file, and [-c, --config] with the file in use")
         return CheckReload(flags=_build_overrides(values), candidate=values["reload_candidate"])
-    if not values.get("check"):
+    if not values.get("check") and not values.get("summary"):
         return Run(flags=_build_overrides(values))
     if not values.get("config_file"):
         return build_error_exit("must specify [-c, --config] option to check configuration file syntax")
-    return CheckConfig(flags=_build_overrides(values))
+    return CheckConfig(flags=_build_overrides(values), with_summary=bool(values.get("summary")))
 
 
 def build_error_exit(text: str) -> PrintAndExit:
@@ -157,6 +158,7 @@ def _build_flag_table() -> dict[str, _Flag]:
         ("ports_file_dir", "ports_file_dir", _parse_string),
         ("c config", "config_file", _parse_string),
         ("t", "check", _parse_bool),
+        ("summary", "summary", _parse_bool),
         ("test_reload", "reload_candidate", _parse_string),
         ("sl signal", "signal", _parse_string),
         ("m http_port", "http_port", _parse_int),

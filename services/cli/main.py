@@ -19,6 +19,7 @@ TOOLS = {
     "redrive": "services.tools.redrive",
     "restore": "services.tools.backup.restore_app",
     "rolling-upgrade": "services.tools.upgrade.app",
+    "secret": "services.tools.init.secret_command",
 }
 
 USAGE = """\
@@ -32,14 +33,18 @@ Usage: natsfleet COMMAND [FLAGS]
   resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
   status [DIR ...]  show which roles of the node in DIR (default ./data) are ready; exit code 0 if all are
-  store inspect|verify|export DIR
+  store inspect|verify|export [DIR]
                     read the JetStream store of a stopped node; see `natsfleet store --help`
   health [URL]      query /healthz; exit code 0 if the node is healthy
   init DIR          generate secrets for a new cluster
-  admin check|drain|balance|spread|finalize NODE
+  secret STEP NAME DIR
+                    take one step in the replacement of such a secret
+  admin check|drain|balance|spread|finalize [NODE]
                     move Raft leaders or clients, or finalize an upgrade
+  admin changes|reload
+                    compare the local node's configuration with its files, or reload it
   rolling-upgrade compose|systemd|processes
-                    replace the nodes of a cluster one at a time
+                    change the build, the settings or a secret of a cluster, one node at a time
   migrate --from URL --to URL
                     move streams and consumers from a running nats-server, or back
   backup [list|verify|prune] LOCATION
@@ -82,7 +87,7 @@ def main(arguments: list[str] | None = None) -> int:
         case "status":
             from services.cli.status import print_status
 
-            return print_status(flags, temp_dir=os.environ.get("TMPDIR", "/tmp"))
+            return print_status(flags, environ=os.environ)
         case "store":
             from importlib import import_module
 
@@ -121,11 +126,8 @@ def _print_versions() -> None:
     from services.shared.telemetry.release import PRODUCT_VERSION, STORE_FORMAT_MAX
     from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
-    print(
-        json.dumps(
-            {"version": PRODUCT_VERSION, "cluster_protocol": CLUSTER_PROTOCOL, "store_format_max": STORE_FORMAT_MAX}
-        )
-    )
+    versions = {"version": PRODUCT_VERSION, "cluster_protocol": CLUSTER_PROTOCOL, "store_format_max": STORE_FORMAT_MAX}
+    print(json.dumps(versions | {"has_config_summary": True}))
 
 
 def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = False) -> int:

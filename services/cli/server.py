@@ -6,12 +6,14 @@ The engine is never imported here, and the supervisor only when a node is starte
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn, assert_never
 
-from msgspec import Struct, field
+from msgspec import Struct, field, to_builtins
 from msgspec.structs import replace
 
 from services.cli.flags import (
@@ -25,14 +27,14 @@ from services.cli.flags import (
 )
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
+from services.shared.config.load import ConfigFiles, LoadedConfig, load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.process.spawn import ForkedRole
 from services.shared.telemetry.release import SERVER_PROGRAM
-from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult
+from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult, RestartNeededError
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import StoredJwts
-    from services.shared.config.load import LoadedConfig
     from services.supervisor.node.roles import RoleSpec
 
 
@@ -82,7 +84,7 @@ def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
         case SendSignal():
             return _run_signal_command(command.request)
         case CheckConfig():
-            return _print_output(check_config(command.flags, invocation))
+            return _print_output(check_config(command.flags, invocation, with_summary=command.with_summary))
         case CheckReload():
             return _print_output(check_reload(command.flags, command.candidate, invocation))
         case Run():
@@ -95,6 +97,26 @@ def read_file(path: str) -> bytes:
     """Return the contents of a file. Raises OSError."""
     with open(path, "rb") as file:
         return file.read()
+
+
+def find_drop_ins(environ: Mapping[str, str], server_name: str) -> list[str]:
+    """Return the paths of a server's drop-in files. Raises FileError."""
+    from services.shared.config.drop_ins import DIRECTORY_VARIABLE, list_drop_ins
+
+    directory = environ.get(DIRECTORY_VARIABLE, "")
+    return (
+        list_drop_ins(os.path.normpath(directory), server_name=server_name, list_directory=os.listdir)
+        if directory
+        else []
+    )
+
+
+def _add_modes(files: ConfigFiles) -> ConfigFiles:
+    modes = {}
+    for path in files.contents:
+        with suppress(OSError):  # the file was removed just now
+            modes[path] = os.stat(path).st_mode & 0o777
+    return replace(files, modes=modes)
 
 
 def read_stored_accounts(directory: str, *, previous: Options | None = None, is_relayed: bool = False) -> StoredJwts:
@@ -127,7 +149,7 @@ def _run_signal_command(request: str) -> int:
     return 0
 
 
-def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
+def check_config(flags: FlagOverrides, invocation: Invocation, *, with_summary: bool = False) -> PrintAndExit:
     """Return the output and exit code of `-t`. It accepts what would start, so warnings are only printed."""
     from services.cli.check import check_startup
     from services.supervisor.log.banner import list_expired_operators
@@ -139,7 +161,16 @@ def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
         return build_error_exit(str(error))
     verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
     lines = (*loaded.warnings, *loaded.options.file_warnings, *list_expired_operators(loaded.options), verdict)
-    return PrintAndExit(stderr="".join(f"{line}\n" for line in lines))
+    stdout = _format_summary(invocation.adjust(loaded.options)) if with_summary else ""
+    return PrintAndExit(stdout=stdout, stderr="".join(f"{line}\n" for line in lines))
+
+
+def _format_summary(options: Options) -> str:
+    import json
+
+    from services.shared.config.summary import summarize
+
+    return json.dumps(to_builtins(summarize(options))) + "\n"
 
 
 def check_reload(flags: FlagOverrides, candidate: str, invocation: Invocation) -> PrintAndExit:
@@ -160,14 +191,13 @@ def check_reload(flags: FlagOverrides, candidate: str, invocation: Invocation) -
 
 
 def _load(flags: FlagOverrides, invocation: Invocation) -> LoadedConfig:
-    from services.shared.config.load import load_options
-
     return load_options(
         flags=flags,
         environ=invocation.environ,
         read_file=read_file,
         read_stored_jwts=read_stored_accounts,
         check=invocation.check_options,
+        drop_ins=partial(find_drop_ins, invocation.environ),
     )
 
 
@@ -180,7 +210,8 @@ def _run(flags: FlagOverrides, invocation: Invocation) -> int:
         return _print_output(build_error_exit(str(error)))
     for warning in loaded.warnings:
         print(warning, file=sys.stderr)
-    _run_node(options, make_config_reloader(flags, invocation, fallbacks=loaded.fallbacks), invocation)
+    reload_config = make_config_reloader(flags, invocation, fallbacks=loaded.fallbacks)
+    _run_node(options, _add_modes(loaded.files), reload_config, invocation)
 
 
 def _validate_start(options: Options) -> None:
@@ -205,10 +236,15 @@ def make_config_reloader(
 
     def reload_config(previous: Options) -> ReloadResult:
         nonlocal fallbacks
-        from services.shared.config.load import reload_options
         from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
         from services.supervisor.log.banner import list_expired_operators
+
+        drop_ins: list[str] = []
+
+        def list_drop_ins(server_name: str) -> list[str]:
+            drop_ins.extend(find_drop_ins(invocation.environ, server_name))
+            return drop_ins
 
         try:
             loaded = reload_options(
@@ -220,24 +256,27 @@ def make_config_reloader(
                 ),
                 check=invocation.check_options,
                 allowed_fallbacks=fallbacks,
+                drop_ins=list_drop_ins,
             )
             options = invocation.adjust(loaded.options)
             validate_options(options)
         except ConfigError as error:
-            raise ReloadError(str(error)) from error
+            raise ReloadError(str(error), ConfigFiles(drop_ins=tuple(drop_ins))) from error
         outcome = diff_options(old=previous, new=options)
         if isinstance(outcome, ReloadRejected):
-            raise ReloadError(outcome.reason)
+            raise RestartNeededError(outcome.reason, loaded.files, options)
         fallbacks = loaded.fallbacks
         already_logged = set(previous.ignored_options)
         ignored = [text for text in options.ignored_options if text not in already_logged]
         warnings = (*loaded.warnings, *options.file_warnings, *ignored, *list_expired_operators(options))
-        return ReloadResult(options=outcome.options, lines=outcome.lines, warnings=warnings)
+        return ReloadResult(
+            options=outcome.options, lines=outcome.lines, warnings=warnings, files=_add_modes(loaded.files)
+        )
 
     return reload_config
 
 
-def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
+def _run_node(options: Options, files: ConfigFiles, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
     from services.cli.redaction import redact_arguments
     from services.shared.process.fast_exit import exit_immediately
     from services.shared.process.title import read_arguments, set_arguments
@@ -249,6 +288,7 @@ def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invoc
         set_arguments(redacted)
     launch = LaunchConfig(
         options=options,
+        files=files,
         reload_config=reload_config,
         check_options=invocation.check_options,
         program=invocation.program,

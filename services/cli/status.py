@@ -14,18 +14,9 @@ from msgspec import Struct, to_builtins
 from msgspec.structs import replace
 
 from services.shared.process.command_line import add_json_option, command_parser, print_json
+from services.shared.process.local_nodes import DATA_DIR_VARIABLE, is_linked, list_run_dirs, list_temp_run_dirs
+from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, is_running, read_records
 from services.supervisor.node.plan import UP_DATA_DIR
-from services.supervisor.status.readiness import (
-    LINK,
-    LINKED_PREFIX,
-    SHARED_MEMORY_DIR,
-    SUPERVISOR,
-    ReadinessRecord,
-    is_alive,
-    is_locked,
-    is_run_dir,
-    read_records,
-)
 
 
 class NodeSummary(TypedDict):
@@ -52,10 +43,10 @@ class Status(Struct, frozen=True, kw_only=True):
         return self.summary["ready"]
 
 
-def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[int], run_dir: str) -> Status:
-    """Build a node's status from its readiness records. `alive` holds the pids that are still running."""
+def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[str], run_dir: str) -> Status:
+    """Build a node's status from its readiness records. `alive` names those whose process is still running."""
     supervisors = [records[name] for name in sorted(records) if name.startswith(SUPERVISOR)]
-    node = next((supervisor for supervisor in supervisors if supervisor.pid in alive), None)
+    node = next((supervisor for supervisor in supervisors if supervisor.role in alive), None)
     if node is None:
         summary = NodeSummary(name="", run_dir=run_dir, pid=None, ready=False, roles={})
         return Status(lines=(f"no node is running in {run_dir}",), summary=summary)
@@ -64,19 +55,19 @@ def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[in
     roles = {}
     for role in (role for supervisor in supervisors for role in supervisor.roles):
         record = records.get(role)
-        if record is None or record.pid not in alive or record.problem:
-            roles[role] = f"not ready: {record.problem}" if record and record.pid in alive else "not ready"
+        if record is None or record.role not in alive or record.problem:
+            roles[role] = f"not ready: {record.problem}" if record and record.role in alive else "not ready"
             lines.append(f"{role:11} {roles[role]}")
         else:
             roles[role] = "ready"
             lines.append(f"{role:11} ready, pid {record.pid}, {_format_ports(record)}, since {record.since}")
     is_up = all(state == "ready" for state in roles.values())
     summary = NodeSummary(name=node.name, run_dir=run_dir, pid=node.pid, ready=is_up, roles=roles)
-    url = next((each.monitor_url for each in supervisors if each.monitor_url and each.pid in alive), "")
+    url = next((each.monitor_url for each in supervisors if each.monitor_url and each.role in alive), "")
     return Status(lines=tuple(lines), summary=summary, monitor_url=url)
 
 
-def print_status(arguments: list[str], *, temp_dir: str) -> int:
+def print_status(arguments: list[str], *, environ: Mapping[str, str]) -> int:
     """Run the command and return the exit code."""
     parser = command_parser(
         "natsfleet status",
@@ -88,7 +79,7 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
         "directories",
         metavar="DIR",
         nargs="*",
-        help="a node's data_dir (default: ./data, the nodes of `make cluster`, and those without a data_dir)",
+        help="a node's data_dir (default: the container's node; else ./data, `make cluster` and nodes without a data_dir)",
     )
     parser.add_argument("--all", action="store_true", help="show every running node, whatever its data_dir is")
     parser.add_argument(
@@ -97,18 +88,18 @@ def print_status(arguments: list[str], *, temp_dir: str) -> int:
     add_json_option(parser)
     options = parser.parse_args(arguments)
     paths = [os.path.join(data_dir, "run") for data_dir in options.directories]
-    if options.all:
-        found = (path for parent in (temp_dir, SHARED_MEMORY_DIR) for path in _find_temp_run_dirs(parent))
-        paths += [os.path.realpath(os.path.join(path, LINK)) if _is_linked(path) else path for path in found]
+    is_all = options.all or (DATA_DIR_VARIABLE in environ and not paths)
+    if is_all:
+        paths += list_run_dirs(environ)
     elif not paths:
-        paths = _find_run_dirs(temp_dir)
+        paths = _find_run_dirs(environ.get("TMPDIR", "/tmp"))
     paths = list(dict.fromkeys(paths))
     statuses = [_read_status(path) for path in paths]
     if not options.roles_only:
         statuses = _add_problems(statuses)
     problem = "" if all(status.is_up for status in statuses) else "not all roles are ready"
     if not paths:
-        where = "" if options.all else f" in ./{UP_DATA_DIR} or without a data directory"
+        where = "" if is_all else f" in ./{UP_DATA_DIR} or without a data directory"
         problem = f"no node is running{where}"
     if options.json:
         print_json({"nodes": [status.summary for status in statuses]}, error=problem)
@@ -135,7 +126,7 @@ def _add_problems(statuses: list[Status]) -> list[Status]:
 
 def _read_status(path: str) -> Status:
     records = read_records(path)
-    alive = frozenset(record.pid for record in records.values() if is_alive(record.pid))
+    alive = frozenset(role for role, record in records.items() if is_running(record, run_dir=path))
     return describe_node(records, alive=alive, run_dir=path)
 
 
@@ -144,21 +135,8 @@ def _find_run_dirs(temp_dir: str) -> list[str]:
     default = os.path.join(UP_DATA_DIR, "run")
     cluster = sorted(glob.glob(os.path.join(UP_DATA_DIR, "cluster", "*", "run")))
     is_cluster_running = any(_read_status(path).summary["pid"] for path in cluster)
-    temporary = [path for path in _find_temp_run_dirs(temp_dir) if not _is_linked(path)]
+    temporary = [path for path in list_temp_run_dirs(temp_dir) if not is_linked(path)]
     return [default] * bool(read_records(default)) + cluster * is_cluster_running + temporary
-
-
-def _is_linked(path: str) -> bool:
-    return os.path.basename(path).startswith(LINKED_PREFIX)
-
-
-def _find_temp_run_dirs(temp_dir: str) -> list[str]:
-    try:
-        names = sorted(os.listdir(temp_dir))
-    except OSError:
-        return []
-    paths = [os.path.join(temp_dir, name) for name in names if is_run_dir(name)]
-    return [path for path in paths if is_locked(path)]
 
 
 def _format_ports(record: ReadinessRecord) -> str:

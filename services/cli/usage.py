@@ -18,6 +18,7 @@ Server:
     -ms, --https_port PORT           Serve monitoring over HTTPS on this port
     -c, --config FILE                Read this configuration file
     -t                               Check the configuration file and exit
+        --summary                    Like -t, and print as JSON what rolling-upgrade compares before a change
         --test_reload FILE           Check that a reload can change from the configuration file to FILE, and exit
     -sl, --signal COMMAND[=PID]      Signal a running server: ldm, stop, quit, term, reopen or reload.
                                      PID is a process ID, a prefix followed by *, or the path of a pid file

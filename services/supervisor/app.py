@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
+from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
 from services.shared.files.git_commit import read_git_commit
 from services.shared.process import garbage
@@ -32,7 +33,7 @@ from services.supervisor.process.role_process import RoleProcess, fork
 from services.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:
-    from services.supervisor.status.readiness import RunDir
+    from services.shared.process.readiness import RunDir
 
 EXIT_FAILED: Final = 1
 EXIT_INTERNAL_ERROR: Final = 70
@@ -50,6 +51,7 @@ class LaunchConfig(Struct, frozen=True, kw_only=True):
 
     options: Options
     reload_config: ReloadFunction
+    files: ConfigFiles = field(default_factory=ConfigFiles)
     check_options: Callable[[Options], None] = lambda options: None
     program: str = SERVER_PROGRAM
     argv: tuple[str, ...] = ()
@@ -103,9 +105,13 @@ def run_node(launch: LaunchConfig) -> int:
         running=running,
         log=log,
         status_files=status_files,
-        reloader=Reloader(options, log, launch.reload_config, launch.check_options),
+        reloader=Reloader(
+            options, launch.files, log=log, reload_config=launch.reload_config, check_options=launch.check_options
+        ),
     )
     _log_start(log, options, identity=identity)
+    if launch.files.drop_ins:
+        log.write("INF", f"Using drop-in files: {', '.join(launch.files.drop_ins)}")
     for level, text in monitor_lines(node.plan, addresses=node.addresses):
         log.write(level, text)
     garbage.resume()
@@ -160,7 +166,7 @@ def _log_traceback(log: LogWriter) -> None:
 
 
 def _open_run_dir(options: Options, log: LogWriter) -> RunDir | None:
-    from services.supervisor.status import readiness
+    from services.shared.process import readiness
 
     temp_dir = os.environ.get("TMPDIR", DEFAULT_TEMP_DIR)
     if os.path.isdir(temp_dir) and not os.access(temp_dir, os.W_OK):

@@ -11,6 +11,7 @@ import os
 import select
 import signal
 import time
+from functools import partial
 from typing import Final, assert_never
 
 from services.shared.process.control import (
@@ -25,6 +26,7 @@ from services.shared.process.control import (
     Ready,
     ReleaseSessions,
     ReloadAck,
+    ReloadOutcome,
     RequestReload,
     Stop,
     StreamsReady,
@@ -39,11 +41,11 @@ from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, Req
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
 from services.supervisor.log.banner import ready_lines
 from services.supervisor.log.writer import LogWriter
+from services.supervisor.maintenance_socket import MaintenanceSocket
 from services.supervisor.node.roles import JETSTREAM, RESOLVER
 from services.supervisor.node.state import Node
 from services.supervisor.process.role_process import RoleProcess, describe_exit, fork
 from services.supervisor.reload.coordinator import ReloadCoordinator
-from services.supervisor.reload.pending import Requester
 from services.supervisor.reload.reloader import Reloader
 from services.supervisor.status.files import StatusFiles
 
@@ -90,16 +92,26 @@ class SupervisorLoop:
         self._ready_logged = False
         self._shutdown: Shutdown | None = None
         self._exit_code = 0
+        self._maintenance: MaintenanceSocket | None = None
 
     def run(self, signals: SignalPipe) -> int:
         """Run until all roles have exited after a shutdown, and return the exit code."""
         self._status_files.start(since=_now(), options=self._reloads.options)
+        self._open_maintenance_socket()
         self._reap()  # children may have exited before SIGCHLD was handled
         while True:
             self._run_timers(time.monotonic_ns())
             if self._shutdown is not None and not self._running:
                 return self._exit_code
             self._wait(signals)
+
+    def _open_maintenance_socket(self) -> None:
+        try:
+            self._maintenance = MaintenanceSocket(self._node, self._identity, reloads=self._reloads, log=self._log)
+        except OSError as error:
+            self._log.write("WRN", f"Cannot open the maintenance socket, so tools must use the client port: {error}")
+        else:
+            self._status_files.write_key(self._maintenance.key)
 
     # Polling
 
@@ -116,9 +128,13 @@ class SupervisorLoop:
         log_fd = self._log.pending_fileno()
         if log_fd is not None:
             poller.register(log_fd, select.POLLOUT)
+        if (maintenance := self._maintenance) is not None:
+            poller.register(maintenance, select.POLLIN)
         for fd, events in poller.poll(self._timeout_ms(time.monotonic_ns())):
             if fd == log_fd:
                 self._log.flush()
+            elif maintenance is not None and fd == maintenance.fileno():
+                maintenance.serve(is_serving=self._phase is Phase.SERVING)
             elif fd in by_channel:
                 self._serve_channel(by_channel[fd], events)
             elif fd in by_output:
@@ -289,15 +305,21 @@ class SupervisorLoop:
                 self._finished.add(process.spec.name)
                 self._end_lame_duck_if_finished()
             case RequestReload():
-                self._reloads.reload(Requester(process.spec.name, record.request_id))
+                self._reloads.reload(partial(self._report_reload, process.spec.name, record.request_id))
             case ApplyJwts():
-                self._reloads.update_accounts(record, Requester(process.spec.name, record.request_id))
+                self._reloads.update_accounts(
+                    record, partial(self._report_reload, process.spec.name, record.request_id)
+                )
             case LookupAccount() | AccountLookupDone():
                 self._relay_account_lookup(record)
             case ReloadAck():
                 self._reloads.on_applied(process.spec.name, loaded_at_ns=record.loaded_at_ns)
             case _:
                 assert_never(record)
+
+    def _report_reload(self, role: str, request_id: int, error: str) -> None:
+        if role in self._running:
+            self._running[role].send(ReloadOutcome(request_id=request_id, error=error))
 
     def _serves_without(self, process: RoleProcess) -> bool:
         """Return whether the node has clients to serve while this role cannot start, for example on a failing disk."""

@@ -6,16 +6,22 @@ import argparse
 import asyncio
 import json
 import os
+from collections.abc import Mapping
 from typing import Final, TypedDict
 
 import msgspec
+from msgspec.structs import replace
 
+from services.shared.client.addresses import DEFAULT_PORT
 from services.shared.client.client import Client, RequestError, connect
 from services.shared.client.errors import CommandError
-from services.shared.client.settings import add_connection_options, resolve_settings
+from services.shared.client.local import select_local_node
+from services.shared.client.settings import ConnectionSettings, add_connection_options, read_flags, resolve_settings
 from services.shared.process.command_line import add_json_option, command_parser
+from services.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
+from services.tools.local_config import describe_changes, fetch_changes, reload_node
 from services.tools.spread import Node, spread_clients
 
 ACTION_TIMEOUT_S: Final = 120.0
@@ -25,8 +31,12 @@ _ACTIONS: Final = {
     "balance": "transfer stream leadership from the node to spread leaders evenly; run it for every node",
     "spread": "close surplus client connections in the node's cluster, so that they reconnect to other nodes",
     "finalize": "let the cluster write the newest stored format, which rules out a rollback",
+    "changes": "tell how the local node's configuration differs from its files, and whether a reload suffices",
+    "reload": "reload the local node's configuration, and report a rejection",
 }
-_WITHOUT_SYSTEM_USER: Final = ". Without such a user, restart the node with `fleet { auto_finalize: true }`"
+_WITHOUT_SYSTEM_USER: Final = (
+    ". Without such a user, run the command beside the node, or restart it with `fleet { auto_finalize: true }`"
+)
 
 
 class AdminResult(TypedDict):
@@ -54,29 +64,81 @@ def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
     parser = command_parser(
         "natsfleet admin",
-        "Sends a maintenance request to one node. It needs a user of the system account.",
+        "Sends a maintenance request to one node. Beside that node it needs no login; elsewhere, a system user.",
         example="natsfleet admin drain n1 --server tls://n1.example.com --creds system.creds",
     )
     parser.add_argument(
         "action", choices=_ACTIONS, help=". ".join(f"{name}: {text}" for name, text in _ACTIONS.items())
     )
-    parser.add_argument("node", help="the server_name of the node")
+    parser.add_argument("node", nargs="?", help="the server_name of the node (default: the local one)")
+    parser.add_argument(
+        "--contents", action="store_true", help="changes: add to the JSON the files in use, with their secrets"
+    )
     add_json_option(parser)
-    add_connection_options(parser)
-    options = parser.parse_args(arguments)
-    if not options.node:
+    add_connection_options(parser, as_system_user=True)
+    options = parser.parse_intermixed_args(arguments)
+    if options.node == "":
         parser.error("the name of the node is empty")
-    return run_command(parser.prog, lambda: asyncio.run(_run(options)), as_json=options.json)
+    return run_command(parser.prog, lambda: _run(options), as_json=options.json)
 
 
-async def _run(options: argparse.Namespace) -> AdminResult:
-    async with connect(resolve_settings(options, os.environ)) as client:
-        try:
-            result = await _perform(client, action=options.action, node=options.node)
-        except (RequestError, InvalidJsonError) as error:
-            hint = _WITHOUT_SYSTEM_USER if options.action == "finalize" else ""
+def _run(options: argparse.Namespace) -> Mapping[str, object]:
+    settings = resolve_settings(options, os.environ)
+    if options.action in ("changes", "reload"):
+        if read_flags(options).url:
+            raise CommandError(f"{options.action} acts on the node on this host, so it takes no --server")
+        node = select_local_node(settings.local_node or options.node or ONLY_NODE)
+        if options.node not in (None, node.router.server_name):
             raise CommandError(
-                f"no response from {options.node} through {client.servers} ({error}); check that it is running and "
+                f"the local node is {node.router.server_name}; run {options.action} beside {options.node}"
+            )
+        return _act_on_config(node, options)
+    if not settings.local_node and not _names_server_or_login(options, settings):
+        settings = replace(settings, local_node=_find_default_node(options.node))
+    if options.node is None and not settings.local_node:
+        raise CommandError("name the node, or run the command beside it")
+    name = options.node or select_local_node(settings.local_node).router.server_name
+    return asyncio.run(_request(settings, action=options.action, node=name))
+
+
+def _names_server_or_login(options: argparse.Namespace, settings: ConnectionSettings) -> bool:
+    """A login in the environment does not count, because a node's container has one."""
+    has_flags = replace(read_flags(options), timeout="") != ConnectionSettings()
+    return has_flags or bool(settings.context or os.environ.get("NATS_URL"))
+
+
+def _find_default_node(name: str | None) -> str:
+    """Return the local node that a command without a server means, or nothing if that is the default URL."""
+    nodes = find_local_nodes(os.environ)
+    at_default_url = [node for node in nodes if node.router.port == DEFAULT_PORT]
+    named = [node for node in nodes if node.router.server_name == name]
+    if name is None or DATA_DIR_VARIABLE in os.environ:
+        return ONLY_NODE if nodes or name is None else ""
+    return next((str(found[0].router.pid) for found in (at_default_url, named) if len(found) == 1), "")
+
+
+def _act_on_config(node: LocalNode, options: argparse.Namespace) -> Mapping[str, object]:
+    if options.action == "reload":
+        progress(result := reload_node(node))
+        return {"result": result}
+    changes = fetch_changes(node)
+    progress(result := describe_changes(changes))
+    details = msgspec.to_builtins(changes if options.contents else replace(changes, files=()))
+    return {"result": result, **details}
+
+
+async def _request(settings: ConnectionSettings, *, action: str, node: str) -> AdminResult:
+    async with connect(settings) as client:
+        try:
+            result = await _perform(client, action=action, node=node)
+        except (RequestError, InvalidJsonError) as error:
+            if settings.local_node:
+                raise CommandError(
+                    f"no response from {node} ({error}); check its name, and that it is running"
+                ) from None
+            hint = _WITHOUT_SYSTEM_USER if action == "finalize" else ""
+            raise CommandError(
+                f"no response from {node} through {client.servers} ({error}); check that it is running and "
                 f"that NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account{hint}"
             ) from None
     progress(result["result"])

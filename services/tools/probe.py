@@ -15,6 +15,7 @@ from services.shared.files.text import decode_trimmed_lines
 from services.shared.process.command_line import add_json_option, command_parser, print_json
 
 TIMEOUT_S: Final = 12.0
+DEFAULT_URL: Final = "http://127.0.0.1:8222"
 
 
 class Response(NamedTuple):
@@ -24,15 +25,19 @@ class Response(NamedTuple):
     text: str
 
 
-def probe(url: str, *, ca: str | None = None) -> Response:
+def probe(url: str, *, ca: str | None = None, is_own_port: bool = False) -> Response:
     """Send a GET request, ignoring the proxy variables that Docker copies into containers.
 
-    HTTPS trusts the file `ca` as well as the system's roots.
+    HTTPS trusts the file `ca` as well as the system's roots. `is_own_port` says that a local node has named the URL in its
+    readiness record: its certificate is not made for a loopback address, and the request carries no secret.
     """
     try:
         handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]
         if url.lower().startswith("https:"):
-            handlers.append(urllib.request.HTTPSHandler(context=_build_tls_context(ca)))
+            context = _build_tls_context(ca)
+            if is_own_port:
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            handlers.append(urllib.request.HTTPSHandler(context=context))
         try:
             response = urllib.request.build_opener(*handlers).open(url, timeout=TIMEOUT_S)
         except urllib.error.HTTPError as error:
@@ -62,6 +67,16 @@ def _health_url(text: str) -> str:
     return url._replace(path=f"{url.path.rstrip('/')}/healthz").geturl()
 
 
+def _find_container_url() -> str:
+    """Return the monitoring URL of the node in this container, if this is a container and it has one."""
+    # `rolling-upgrade` imports this module where msgspec is not installed.
+    from services.shared.process.local_nodes import DATA_DIR_VARIABLE, list_run_dirs
+    from services.shared.process.readiness import read_records
+
+    run_dirs = list_run_dirs(os.environ) if DATA_DIR_VARIABLE in os.environ else []
+    return next((each.monitor_url for path in run_dirs for each in read_records(path).values() if each.monitor_url), "")
+
+
 def main(arguments: list[str]) -> int:
     """Print the response and return 0 if its status is 200, for use as a container health check."""
     parser = command_parser(
@@ -71,15 +86,19 @@ def main(arguments: list[str]) -> int:
         exit_codes="0 if the node is healthy, 1 if it is not or cannot be reached, and 2 for wrong usage",
     )
     parser.add_argument(
-        "url", nargs="?", default="http://127.0.0.1:8222/healthz", help="the monitoring URL, or one of its pages"
+        "url",
+        nargs="?",
+        help=f"the monitoring URL, or one of its pages (default: the container's node, or {DEFAULT_URL})",
     )
     parser.add_argument("--ca", metavar="FILE", help="CA certificate for HTTPS ($NATS_CA)")
     add_json_option(parser)
     options = parser.parse_args(arguments)
-    response = probe(options.url if "://" in options.url else f"http://{options.url}", ca=options.ca)
+    own_url = "" if options.url is not None else _find_container_url()
+    url = options.url if options.url is not None else f"{own_url or DEFAULT_URL}/healthz"
+    response = probe(url if "://" in url else f"http://{url}", ca=options.ca, is_own_port=bool(own_url))
     # The index page may be below an http_base_path, so only its content tells it from the other pages.
     if response.status == 200 and response.text.lstrip().startswith("<"):
-        response = probe(_health_url(options.url), ca=options.ca)
+        response = probe(_health_url(url), ca=options.ca)
     is_healthy = response.status == 200
     if options.json:
         print_json({"status": response.status}, error="" if is_healthy else response.text or "no explanation")

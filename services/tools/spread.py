@@ -130,9 +130,9 @@ async def _fetch_connections(client: Client, node: Node, *, offset: int, limit: 
 
 async def _count_clients(client: Client, nodes: Sequence[Node]) -> dict[Node, int]:
     """Count each node's client connections, apart from this command's own."""
+    own = "" if client.settings.local_node else client.info.server_id  # the maintenance socket is no client connection
     return {
-        node: (await _fetch_connections(client, node, offset=0, limit=1)).total - (node.id == client.info.server_id)
-        for node in nodes
+        node: (await _fetch_connections(client, node, offset=0, limit=1)).total - (node.id == own) for node in nodes
     }
 
 

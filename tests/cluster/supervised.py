@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from services.supervisor.status.readiness import ReadinessRecord, read_records
+from services.shared.process.readiness import ReadinessRecord, read_records
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_SECONDS = 10.0

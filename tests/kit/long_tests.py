@@ -13,6 +13,7 @@ _PATTERNS = (
     r"test_compose\.py::test_operator_mode_serves_an_edge_site_and_accounts_from_nsc\[operator\]",
     r"test_compose\.py::test_roles_rejoin_after_a_restart_of_their_networks_holder",
     r"test_compose_upgrade\.py::.*\[(n2|roles|natsfleet)\]",
+    r"test_compose_changes\.py::(?!test_rejected|test_changed_definition.*\[nodes)",
     r"test_compose_upgrade\.py::test_role_that_crashes_in_its_own_container_is_rolled_back",
     r"test_damaged_chunk_is_found_before_anything_is_replaced\[(swapped|emptied)-True\]",
     r"test_each_run_has_its_own_deletions",

@@ -12,51 +12,57 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from services.shared.telemetry.boundary import REPORT_FILE_VARIABLE
 from tests.kit.eventually import eventually_blocking
-from tests.kit.servers import REPOSITORY
 from tests.operations.host import INSTALLED
-from tests.operations.image import USER_ID
+from tests.operations.image import TOOLS, USER_ID
 
-TOOLS = REPOSITORY / ".tools/bin"
+
+class Mount(NamedTuple):
+    """`source` is the host's directory or file, also for a named volume."""
+
+    source: Path
+    target: str
+    is_read_only: bool
+    is_volume: bool
 
 
 class Container:
-    """`volume` returns the host's directory for a mount of the service. `hosts` is the content of /etc/hosts."""
+    """`config` and `host_config` are those of the Engine API. `hosts` is the content of /etc/hosts."""
 
-    def __init__(self, service, image, *, root, hosts, volume):
-        self.service, self.image, self._root, self._volume = service, image, root, volume
+    def __init__(self, config, host_config, image, *, root, hosts, mounts):
+        self.config, self.host_config, self.image, self._root, self._mounts = config, host_config, image, root, mounts
         self._log, self._cgroup, self.process = root.with_suffix(".log"), None, None
-        user, _, group = service.get("user", image.user).partition(":")
+        # The client of `docker run` gets the two streams apart.
+        self._errors = (
+            root.with_suffix(".err") if config.get("AttachStderr") and host_config.get("AutoRemove") else self._log
+        )
+        user, _, group = (config["User"] or "0").partition(":")
         self._ids = user, group or (user if user == str(USER_ID) else "0")
-        # As in Docker, another entry point also drops the image's command.
-        self.command = service.get("command") or ([] if service.get("entrypoint") else image.command("CMD"))
-        variables = service.get("environment", {}).items()
-        self.environment = [*image.all("ENV"), *(f"{name}={value.replace('$$', '$')}" for name, value in variables)]
-        self._env = ["env", "-i", f"PATH=/usr/local/bin:/usr/bin:/bin:{TOOLS}", "HOME=/tmp", *self.environment]
-        shutil.rmtree(root, ignore_errors=True)
-        self._log.write_text("")
+        self._env = ["env", "-i", "HOME=/tmp", *(entry for entry in config["Env"] if "=" in entry)]
+        for path in (self._log, self._errors):
+            path.write_text("")
         root.mkdir()
         image.unpack(root)
         (root / "etc/hosts").write_text(hosts)
-        (root / "tmp").mkdir()
+        (root / "tmp").mkdir(exist_ok=True)
         (root / "tmp").chmod(0o1777)
-        for mount in service.get("volumes", ()):
+        for mount in mounts:
             self._initialize_volume(mount)
 
     def _initialize_volume(self, mount):
         """As in Docker, an empty named volume belongs to root, unless the image has that directory."""
-        source, original = Path(self._volume(mount)), Path(f"{self._root}{mount['target']}")
-        if mount["type"] == "volume" and original.is_dir() and not any(source.iterdir()):
-            os.chown(source, original.stat().st_uid, original.stat().st_gid)
-            shutil.copymode(original, source)
+        original = Path(f"{self._root}{mount.target}")
+        if mount.is_volume and original.is_dir() and not any(mount.source.iterdir()):
+            os.chown(mount.source, original.stat().st_uid, original.stat().st_gid)
+            shutil.copymode(original, mount.source)
 
     def start(self, namespace):
-        root, service = self._root, self.service
+        root, host_config = self._root, self.host_config
         mounts = [["--bind", root, ""], ["-t", "proc", "proc", "/proc"], ["--bind", "/dev", "/dev"]]
         mounts += [["-t", "overlay", "-o", f"lowerdir={root}/usr:/usr", "overlay", "/usr"]]
-        mounts += [["-t", "tmpfs", "tmpfs", item] for item in ("/dev/shm", *service.get("tmpfs", ()))]
+        mounts += [["-t", "tmpfs", "tmpfs", item] for item in ("/dev/shm", *(host_config.get("Tmpfs") or ()))]
         shared = sorted(
             {
                 "/bin",
@@ -70,32 +76,26 @@ class Container:
         )
         mounts += [["-r", "--bind", item, item] for item in shared if os.path.exists(item) and item != "/usr"]
         mounts += [["--bind", f"{root}{item}", item] for item in self.image.all("VOLUME") if not self.image.is_official]
-        mounts += [
-            ["-r" if item.get("read_only") else "-w", "--bind", self._volume(item), item["target"]]
-            for item in service.get("volumes", ())
-        ]
-        environment = list(self._env)
-        if reports := os.environ.get(REPORT_FILE_VARIABLE):
-            mounts.append(["-w", "--bind", reports, "/internal-errors"])
-            environment.append(f"{REPORT_FILE_VARIABLE}=/internal-errors")
+        for item in sorted(self._mounts, key=lambda item: item.target):
+            mounts.append(["-r" if item.is_read_only else "-w", "--bind", item.source, item.target])
         script = []
-        if limit := service.get("mem_limit"):
-            mounts.append(["-r", "--bind", *self._create_cgroup(int(limit))])
+        if limit := host_config.get("Memory"):
+            mounts.append(["-r", "--bind", *self._create_cgroup(limit)])
             script.append(f"echo 0 > {shlex.quote(str(self._cgroup))}/cgroup.procs")
         for *args, source, target in mounts:
             point = f"{root}{target}"
             create = ["install", "-D", "/dev/null", point] if os.path.isfile(source) else ["mkdir", "-p", point]
             script.append(f"test -e {shlex.quote(point)} || {shlex.join(create)}")
             script.append(shlex.join(["mount", *args, str(source), point]))
-        if service.get("read_only"):
+        if host_config.get("ReadonlyRootfs"):
             script.append(shlex.join(["mount", "-o", "remount,bind,ro", str(root)]))
-        entrypoint = service.get("entrypoint") or self.image.command("ENTRYPOINT")
-        command = ["env", "-C", service.get("working_dir", "/"), *environment, *entrypoint, *self.command]
+        program = [*(self.config["Entrypoint"] or ()), *(self.config["Cmd"] or ())]
+        command = ["env", "-C", self.config["WorkingDir"] or "/", *self._env, *program]
         script.append(shlex.join(["exec", "chroot", f"--userspec={':'.join(self._ids)}", str(root), *command]))
         namespaces = ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "--mount", "--pid", "--fork"]
-        with self._log.open("ab") as log:
+        with self._log.open("ab") as log, self._errors.open("ab") as errors:
             self.process = subprocess.Popen(
-                [*namespaces, "sh", "-ec", "\n".join(script)], stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                [*namespaces, "sh", "-ec", "\n".join(script)], stdin=subprocess.DEVNULL, stdout=log, stderr=errors
             )
 
     def _create_cgroup(self, limit):
@@ -127,23 +127,25 @@ class Container:
     def logs(self):
         return self._log.read_text()
 
+    def errors(self):
+        """Return what is not part of `logs`."""
+        return "" if self._errors == self._log else self._errors.read_text()
+
     def wait(self, timeout_s=90):
         """Return the exit code."""
         return self.process.wait(timeout_s)
 
-    def execute(self, *command):
+    def execute(self, *command, variables=()):
+        eventually_blocking(lambda: not self.is_running or self.pid)
         namespaces = ["nsenter", f"--target={self.pid}", "--mount", "--pid", "--net", "--root", "--wd"]
         user = ["-S", self._ids[0], "-G", self._ids[1]]
-        return subprocess.run([*namespaces, *user, *self._env, *command], capture_output=True, text=True)
+        return subprocess.run([*namespaces, *user, *self._env, *variables, *command], capture_output=True, text=True)
 
     @property
     def health_check(self):
         """The command of the service's health check, or else the image's. It is empty if there is none."""
-        check = self.service.get("healthcheck", {})
-        if kind := check.get("test", [""])[0]:
-            return ["sh", "-c"] * (kind == "CMD-SHELL") + check["test"][1:]
-        is_ours = self.service["image"].startswith("natsfleet")
-        return self.image.command("HEALTHCHECK") if is_ours and not check.get("disable") else []
+        kind, *command = (self.config.get("Healthcheck") or {}).get("Test") or ["NONE"]
+        return ["sh", "-c"] * (kind == "CMD-SHELL") + command
 
     def is_healthy(self):
         assert self.is_running, self.logs()

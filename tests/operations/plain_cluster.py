@@ -8,8 +8,8 @@ from tests.kit.eventually import eventually_blocking
 from tests.kit.internal_errors import minimal_environment
 from tests.kit.servers import REPOSITORY
 from tests.operations.compose_project import ROLLING_UPGRADE
-from tests.operations.containers import TOOLS
 from tests.operations.host import MONITORS, run, until_healthy
+from tests.operations.image import TOOLS
 
 NODE_FLAGS = [f"--node=n{number}.pid=http://127.0.0.1:{port}" for number, port in enumerate(MONITORS, 1)]
 
@@ -30,7 +30,8 @@ def background(command, log, **environment):
 @contextmanager
 def plain_cluster(folder, build, script=REPOSITORY / "deploy/cluster/run"):
     log = folder / "run.log"
-    with background([script, build / "bin/natsfleet", folder], log) as process:
+    (settings := folder / "local").mkdir(exist_ok=True)
+    with background([script, build / "bin/natsfleet", folder, settings], log) as process:
         try:
             eventually_blocking(lambda: "is ready" in log.read_text() or process.poll() is not None)
             assert process.poll() is None

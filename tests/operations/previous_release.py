@@ -1,21 +1,26 @@
-"""A cluster of the last release upgrades to this build one node at a time, and goes back. `make faults` runs this."""
+"""A cluster of an earlier release upgrades to this build one node at a time, and goes back. `make faults` runs this."""
 
 import asyncio
 import base64
+import json
+import shutil
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+from services.shared.identity.nkeys import KeyKind, generate, public_key
 from tests.cluster.jetstream.test_placement import TAGS, get_peer_names, wait_for_stream
+from tests.kit.certificates import CertificateAuthority
 from tests.kit.jetstream_clusters import JetStreamCluster
 from tests.kit.servers import REPOSITORY, ServerKind
-from tests.operations.compose_project import compose_config
-from tests.operations.host import installed_build, message_count, nats
+from tests.operations.host import installed_build
 from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
-from tests.operations.workload import Workload
+from tests.operations.workload import Workload, run_under_load
 
 PREVIOUS = REPOSITORY / ".tools" / "previous"
+OLDEST = REPOSITORY / ".tools" / "oldest"
 
 
 def running_builds(folder):
@@ -70,15 +75,87 @@ async def test_stream_moves_between_releases(tmp_path, source, target):
         await cluster.kill(*cluster.servers)
 
 
-def test_volumes_of_the_previous_image_open_unchanged(project):
-    url, before = "nats://secret@127.0.0.1:4222", compose_config(NATS_TOKEN="secret")
-    project.add_build("natsfleet:previous", PREVIOUS)
-    for service in before["services"].values():
-        service |= {"image": "natsfleet:previous", "entrypoint": service.get("entrypoint") or ["natsfleet", "server"]}
-    project.up(before)
-    for storage in ("file", "memory"):
-        flags = (f"--subjects={storage}", f"--storage={storage}", "--replicas=3", "--defaults")
-        nats("stream", "add", storage, *flags, server=url)
-        nats("publish", "--jetstream", storage, "kept", server=url)
-    project.up(compose_config(NATS_TOKEN="secret"))
-    assert [message_count(name, server=url) for name in ("file", "memory")] == [1, 1]
+class Setup(NamedTuple):
+    """`settings` are added to the configuration, and `client` has the options of `nats.connect` that pass them."""
+
+    overrides: tuple = ()
+    variables: dict | None = None
+    settings: str = ""
+    client: dict | None = None
+
+
+def tls_block(*options):
+    files = ('cert_file: "local/server.pem"', 'key_file: "local/server.key"', 'ca_file: "local/ca.pem"')
+    return f"tls {{ {', '.join((*files, *options))} }}\n"
+
+
+CALLOUT = f"""authorization {{
+  users: [{{ user: app, password: secret }}]
+  auth_callout {{ issuer: {public_key(generate(KeyKind.ACCOUNT, entropy=bytes(32)))}, auth_users: [app] }}
+}}
+"""
+SETUPS = {
+    "plain": Setup(),
+    "token": Setup(variables={"NATS_TOKEN": "secret"}, client={"token": "secret"}),
+    "tls": Setup(settings=tls_block()),
+    "operator": Setup(overrides=("operator",)),
+    "roles": Setup(overrides=("roles",)),
+    "verify_and_map": Setup(
+        settings=tls_block("verify_and_map: true") + 'authorization { users: [{ user: "CN=app" }] }\n'
+    ),
+    "handshake_first": Setup(settings=tls_block("handshake_first: true"), client={"tls_handshake_first": True}),
+    "callout": Setup(settings=CALLOUT, client={"user": "app", "password": "secret"}),
+}
+UPGRADES = [*((OLDEST, name) for name in list(SETUPS)[:5]), *((PREVIOUS, name) for name in SETUPS)]
+
+
+@pytest.mark.parametrize(("release", "name"), UPGRADES, ids=lambda value: getattr(value, "name", value))
+def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(project, release, name):
+    assert (release / ".wheel").exists(), f"missing: an earlier release. Get it with: make .tools/{release.name}/.wheel"
+    setup, source, local = SETUPS[name], project.folder / "release", project.folder / "local"
+    shutil.copytree(release / "source", source, ignore=shutil.ignore_patterns("tests", "docs", "dist"))
+    project.check_out(source)
+    files = ["docker-compose.yml", *(f"deploy/compose/{each}.yml" for each in setup.overrides)]
+    client = dict(setup.client or {})
+    # The manual of those releases has operators edit a file of the image, and mount what that names.
+    with (source / "deploy/cluster/base.conf").open("a") as base:
+        base.write(setup.settings)
+    if "tls" in setup.settings:
+        authority = CertificateAuthority(local)
+        authority.issue("server", dns=["nats.test"]).key_file.chmod(0o644)
+        (local / "ca.pem").write_bytes(authority.ca_file.read_bytes())
+        client |= {"tls": authority.client_context(authority.issue("app", subject=[("CN", "app")]))}
+        client |= {"tls_hostname": "nats.test"}
+        mount = {"volumes": ["./local:/etc/natsfleet/local:ro"]}
+        (project.folder / "own.yml").write_text(json.dumps({"services": dict.fromkeys(("n1", "n2", "n3"), mount)}))
+        files.append("own.yml")
+    variables = {"COMPOSE_FILE": ":".join(files)} | (setup.variables or {})
+    (project.folder / ".env").write_text("".join(f"{key}={value}\n" for key, value in variables.items()))
+    project.run("docker", "tag", project.own_tag("natsfleet"), project.own_tag("natsfleet:next"))
+    project.add_release("natsfleet", release, source)
+    project.up()
+    if name == "operator":
+        client["user_credentials"] = str(shutil.copy(project.volume("secrets") / "app.creds", project.folder))
+
+    def list_drop_in_readers():
+        return [
+            n for n in ("n1", "n2", "n3") if project.containers[n].execute("printenv", "NATSFLEET_CONFIG_DIR").stdout
+        ]
+
+    def upgrade_and_roll_back():
+        project.check_out()
+        if name == "tls":
+            assert "without TLS" in project.rolling_upgrade("--to=natsfleet:next", fails=True)
+        (local / "own.conf").write_text(setup.settings)
+        print(output := project.rolling_upgrade("--to=natsfleet:next"))
+        assert "variable NATSFLEET_CONFIG_DIR: added" in output and "may not restore" not in output
+        assert len(list_drop_in_readers()) == 3
+        project.assert_up_changes_nothing()
+        print(project.rolling_upgrade("--rollback"))
+        assert list_drop_in_readers() == []
+        assert "has_config_summary" not in project.containers["n1"].execute("natsfleet", "version", "--json").stdout
+        project.assert_up_changes_nothing()
+        project.check_out(source)
+        project.assert_up_changes_nothing()
+
+    run_under_load(upgrade_and_roll_back, has_edge=False, **client)

@@ -2,14 +2,13 @@
 
 import json
 import os
-import secrets
 import subprocess
 from functools import cache
 from pathlib import Path
 
 from tests.kit.eventually import eventually_blocking
 from tests.kit.servers import REPOSITORY
-from tests.operations.compose_project import ROLLING_UPGRADE, ComposeProject
+from tests.operations.compose_project import ComposeProject
 from tests.operations.host import derived_build, run
 
 # The tests move tags, so they have a repository of their own.
@@ -24,13 +23,9 @@ def docker(*args):
 
 
 @cache
-def build_image(*flags):
+def build_image(*flags, source=REPOSITORY):
     bases = [f"--build-arg={name}" for name in ("BUILDER_IMAGE", "RUNTIME_IMAGE") if name in os.environ]
-    return docker("build", "--quiet", *bases, *flags, "--file", REPOSITORY / "deploy/Dockerfile", REPOSITORY)
-
-
-def own_tag(text):
-    return text.replace("natsfleet", REPOSITORY_NAME, 1)
+    return docker("build", "--quiet", *bases, *flags, "--file", source / "deploy/Dockerfile", source)
 
 
 class RealContainer:
@@ -64,34 +59,27 @@ class RealContainer:
 
 class RealCompose(ComposeProject):
     def __init__(self, folder):
-        super().__init__()
-        self.folder, self._name = folder, f"natsfleet-test-{secrets.token_hex(4)}"
-        self._file, self._services = folder / "compose.json", {}
+        super().__init__(folder)
+        self.environment |= _CLIENT_ENVIRONMENT
         docker("tag", build_image(), REPOSITORY_NAME)
         docker("tag", build_image("--target=start-as-root"), f"{REPOSITORY_NAME}:start-as-root")
         self.callback(self.down, "--volumes")
 
-    def _compose(self, *args):
-        return docker("compose", "--file", self._file, *args)
-
-    def _write(self, path, config):
-        services = {}
-        for name, service in config["services"].items():
-            kept = {key: value for key, value in service.items() if key not in ("build", "profiles")}
-            services[name] = kept | {"image": own_tag(service["image"])}
-        volumes = {name: {} for name in config.get("volumes", ())}
-        path.write_text(json.dumps({"name": self._name, "services": services, "volumes": volumes}))
+    def own_tag(self, text):
+        return text.replace("natsfleet", REPOSITORY_NAME, 1)
 
     @property
     def containers(self):
-        return {name: RealContainer(f"{self._name}-{name}-1") for name in self._services}
+        labels = (f"--filter=label=com.docker.compose.{text}" for text in (f"project={self.name}", "oneoff=False"))
+        names = docker("ps", "--all", *labels, '--format={{.Label "com.docker.compose.service"}}').split()
+        return {name: RealContainer(f"{self.name}-{name}-1") for name in names}
 
     def container_ids(self):
         return {name: container.inspect()["Id"] for name, container in self.containers.items()}
 
     def volume(self, name):
-        labels = (f"--label=com.docker.compose.project={self._name}", f"--label=com.docker.compose.volume={name}")
-        volume = docker("volume", "create", *labels, f"{self._name}_{name}")
+        labels = (f"--label=com.docker.compose.project={self.name}", f"--label=com.docker.compose.volume={name}")
+        volume = docker("volume", "create", *labels, f"{self.name}_{name}")
         return Path(docker("volume", "inspect", "--format={{.Mountpoint}}", volume))
 
     def add_image(self, tag, **changes):
@@ -100,40 +88,26 @@ class RealCompose(ComposeProject):
         package = docker("run", "--rm", REPOSITORY_NAME, "python", "-c", script)
         (context / "Dockerfile").write_text(f"FROM {REPOSITORY_NAME}\nCOPY services {package}\n")
         (context / ".dockerignore").write_text("**/*.so\n**/__pycache__\n")
-        docker("build", "--quiet", "--tag", own_tag(tag), context)
+        docker("build", "--quiet", "--tag", self.own_tag(tag), context)
 
-    def up(self, config=None, *, waits=True):
-        if config is not None:
-            self._services = config["services"]
-            self._write(self._file, config)
-        self._compose("up", "--detach", "--no-build")
-        if waits:
-            self.until_healthy(*(name for name, container in self.containers.items() if container.health_check))
+    def add_release(self, tag, build, source):
+        docker("tag", build_image(source=source), self.own_tag(tag))
 
     def start(self, name):
-        docker("start", f"{self._name}-{name}-1")
-
-    def stop(self, *names):
-        self._compose("stop", *names)
+        docker("start", f"{self.name}-{name}-1")
 
     def kill(self, *names):
-        self._compose("kill", *names)
+        self.compose("kill", *names)
 
     def restart(self, name):
-        docker("restart", f"{self._name}-{name}-1")
+        docker("restart", f"{self.name}-{name}-1")
 
     def until_restarted(self, *names):
         eventually_blocking(lambda: all(self.containers[name].inspect()["RestartCount"] for name in names), within_s=30)
 
     def down(self, *flags):
-        if self._file.exists():
-            print(self._compose("logs", "--tail=30"))
-            self._compose("kill")
-            self._compose("down", "--remove-orphans", *flags)
-
-    def rolling_upgrade(self, *flags, config=None, fails=False):
-        path = self._file
-        if config is not None:
-            self._write(path := self.folder / "other.json", config)
-        environment = _CLIENT_ENVIRONMENT | {"COMPOSE_FILE": str(path)}
-        return run(ROLLING_UPGRADE, "compose", *map(own_tag, flags), cwd=self.folder, fails=fails, **environment)
+        if self.containers:
+            print(self.compose("--profile=*", "logs", "--tail=30"))
+            self.compose("--profile=*", "kill")
+            self.compose("--profile=*", "down", "--remove-orphans", *flags)
+        subprocess.run(["docker", "rm", "--volumes", f"{self.name}-rollback"], capture_output=True)

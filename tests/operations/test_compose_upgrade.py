@@ -1,46 +1,47 @@
 """`rolling-upgrade compose`, and the `docker compose up` that someone runs afterwards."""
 
-import asyncio
-
 import pytest
 
 from services.shared.telemetry.release import PRODUCT_VERSION as OLD
 from tests.operations.compose_project import compose_config
 from tests.operations.host import message_count, nats, versions
-from tests.operations.workload import Workload
+from tests.operations.workload import run_under_load
 
 NEW = "9.0.0"
-PAUSE_MAX_S = 3
 layouts = pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
 
 
-def assert_up_changes_nothing(project):
-    before = project.container_ids()
-    project.up()
-    assert project.container_ids() == before
-
-
-def run_under_load(project, operation):
+def run_with_edge_under_load(project, operation):
     project.up(compose_config(profiles=["edge"]))
     project.until_completed("edge-streams")
     project.up(compose_config())
-    pauses = asyncio.run(Workload().run_during(operation))
-    print("longest pauses:", pauses)
-    assert pauses["publish"] <= PAUSE_MAX_S, pauses
+    run_under_load(operation)
 
 
 @layouts
-def test_upgrade_requires_matching_environment_and_leaves_up_nothing_to_do(project, overrides):
-    url = "nats://se$cret@127.0.0.1:4222"
-    project.up(compose_config(*overrides, NATS_TOKEN="se$cret"))
+def test_upgrade_refuses_a_wrong_shell_and_leaves_up_nothing_to_do(project, overrides):
+    url, files = (
+        "nats://se$cret@127.0.0.1:4222",
+        ["docker-compose.yml", *(f"deploy/compose/{name}.yml" for name in overrides)],
+    )
+    project.check_out()
+    project.environment |= {"NATS_TOKEN": "se$cret", "NATS_HOST": "localhost", "COMPOSE_FILE": ":".join(files)}
+    project.up()
     project.add_image("natsfleet:next", PRODUCT_VERSION=NEW)
     nats("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults", server=url)
     nats("publish", "--jetstream", "orders", "kept", server=url)
-    refusal = project.rolling_upgrade("--to=natsfleet:next", config=compose_config(*overrides), fails=True)
-    assert "a different NATS_TOKEN" in refusal
+    for name in ("NATS_TOKEN", "NATS_HOST", *["COMPOSE_FILE"] * bool(overrides)):
+        refusal = project.rolling_upgrade(
+            "--to=natsfleet:next", fails=True, **{name: "docker-compose.yml" * ("FILE" in name)}
+        )
+        assert refusal.endswith(f"add --allow-change {name}\n") and "se$" not in refusal, refusal
+    assert "has no containers" in project.rolling_upgrade("--apply", fails=True, COMPOSE_PROJECT_NAME="other")
     project.rolling_upgrade("--to=natsfleet:next")
-    assert_up_changes_nothing(project)
+    project.assert_up_changes_nothing()
     assert (versions(), message_count("ORDERS", server=url)) == ([NEW] * 3, 1)
+    for command in ("status", "health", "admin check", "admin changes"):
+        project.compose("exec", "-T", "n2", "natsfleet", *command.split())
+    assert "jetstream_node ready" in project.compose("exec", "-T", "n2", "natsfleet", "status")
 
 
 @pytest.mark.parametrize("tag", ["natsfleet:next", "natsfleet"])
@@ -54,7 +55,7 @@ def test_image_that_rejects_the_configuration_touches_no_node(project, tag):
         project.up()
         assert (project.container_ids(), versions()) == (before, [OLD] * 3)
 
-    run_under_load(project, upgrade_then_up)
+    run_with_edge_under_load(project, upgrade_then_up)
 
 
 @pytest.mark.parametrize("node", ["n1", "n2"])
@@ -66,10 +67,10 @@ def test_image_that_crashes_is_rolled_back(project, node, expect_internal_error)
         output = project.rolling_upgrade("--to=natsfleet:next", fails=True)
         assert f"{node} did not start" in output and "Role jetstream_node" in output
         assert "All nodes run their previous build again" in output
-        assert_up_changes_nothing(project)
+        project.assert_up_changes_nothing()
         assert versions() == [OLD] * 3
 
-    run_under_load(project, upgrade_then_up)
+    run_with_edge_under_load(project, upgrade_then_up)
 
 
 def test_role_that_crashes_in_its_own_container_is_rolled_back(project, expect_internal_error):
@@ -77,5 +78,5 @@ def test_role_that_crashes_in_its_own_container_is_rolled_back(project, expect_i
     project.up(compose_config("roles"))
     project.add_image("natsfleet:next", PRODUCT_VERSION=NEW, broken_on="")
     assert "All nodes run their previous build again" in project.rolling_upgrade("--to=natsfleet:next", fails=True)
-    assert_up_changes_nothing(project)
+    project.assert_up_changes_nothing()
     assert versions() == [OLD] * 3

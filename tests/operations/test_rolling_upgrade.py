@@ -152,14 +152,19 @@ def test_systemd_units_are_replaced_through_their_links(cluster, build):
     ]
     with fake_program(cluster / "bin/systemctl", systemctl) as path:
         upgrade = (ROLLING_UPGRADE, "systemd", *nodes, f"--link={cluster}/{{unit}} link", "--to", build)
-        assert "user of the system account" in run(*upgrade, cwd=cluster, PATH=path, fails=True)
         strict = derived_build(cluster / "strict", unknown_option="lame_duck_duration")
         assert "rejects the configuration of n1" in run(*upgrade[:-1], strict, cwd=cluster, PATH=path, fails=True)
         swapped = [
             word.replace("8223", "x").replace("8224", "8223").replace(":x", ":8224") for word in map(str, upgrade)
         ]
         assert "is the URL of server 'n3', which is not n2" in run(*swapped, cwd=cluster, PATH=path, fails=True)
-        run(*upgrade, cwd=cluster, PATH=path, NATS_NKEY=str(cluster / "secrets/system.nk"))
+        assert "cannot log in" not in run(*upgrade, cwd=cluster, PATH=path)
+        (settings := cluster / "local/own.conf").write_text("max_payload: 4096")
+        assert "reloaded 3" in run(*upgrade[:-2], "--apply", cwd=cluster, PATH=path)
+        assert "reloaded 3" in run(*upgrade[:-2], "--rollback", cwd=cluster, PATH=path) and not settings.exists()
+        for goal in ("--replace-secret", "--retire-secret"):
+            assert "reloaded 3" in run(*upgrade[:-2], goal, "system", cwd=cluster, PATH=path)
+        nats("server", "ping", "3", "--nkey", cluster / "secrets/system.nk")
     for node in units.values():
         processes.release(node)
     assert versions() == [NEW] * 3

@@ -14,12 +14,16 @@ from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
 
 RATE = 50
 TIMEOUT_S = 0.5
+PAUSE_MAX_S = 3
 HUB = [f"nats://127.0.0.1:{port}" for port in (4222, 4223, 4224)]
 TRANSIENT = (nats.errors.Error, TimeoutError)
 
 
 class Workload:
-    def __init__(self):
+    """`options` are those of `nats.connect`."""
+
+    def __init__(self, *, has_edge=True, **options):
+        self._has_edge, self._options = has_edge, options
         self._clients = []
         self._is_publishing = True
         self._times = defaultdict(list)
@@ -33,10 +37,12 @@ class Workload:
         js = (await self._connect(HUB)).jetstream()
         await js.add_stream(name="ORDERS", subjects=["orders"], num_replicas=3)
         receivers = [asyncio.create_task(item) for item in await self._receivers()]
-        edge = (await self._connect(["nats://127.0.0.1:4225"])).jetstream()
-        publishers = asyncio.gather(
-            self._publish("publish", js, "orders"), self._publish("edge publish", edge, "events.edge.a")
-        )
+        streams, publishing = {"ORDERS": "publish"}, [self._publish("publish", js, "orders")]
+        if self._has_edge:
+            edge = (await self._connect(["nats://127.0.0.1:4225"])).jetstream()
+            streams["EVENTS_edge"] = "edge publish"
+            publishing.append(self._publish("edge publish", edge, "events.edge.a"))
+        publishers = asyncio.gather(*publishing)
         try:
             await eventually_in_asyncio(self._is_flowing, within_s=30)
             start = time.monotonic()
@@ -45,7 +51,7 @@ class Workload:
             self._is_publishing = False
             await asyncio.wait_for(publishers, 30)
             await eventually_in_asyncio(self._is_delivered, within_s=90)
-            for stream, activity in (("ORDERS", "publish"), ("EVENTS_edge", "edge publish")):
+            for stream, activity in streams.items():
                 assert (await js.stream_info(stream)).state.messages == len(self._numbers[activity])
         finally:
             print({name: len(numbers) for name, numbers in self._numbers.items()})
@@ -59,7 +65,7 @@ class Workload:
         return {name: round(max(item), 2) for name, item in sorted(gaps.items())}
 
     async def _is_flowing(self):
-        return len(self._times) == 6
+        return len(self._times) == (6 if self._has_edge else 4)
 
     async def _is_delivered(self):
         numbers = self._numbers
@@ -79,6 +85,7 @@ class Workload:
             reconnect_time_wait=0.1,
             max_reconnect_attempts=-1,
             error_cb=ignore,
+            **self._options,
         )
         self._clients.append(client)
         return client
@@ -94,7 +101,8 @@ class Workload:
             await message.respond(message.data)
 
         await service.subscribe("echo", cb=echo)
-        for activity, stream, subject in (("push", "ORDERS", "orders"), ("edge to hub", "EVENTS_edge", "events.>")):
+        consumers = [("push", "ORDERS", "orders"), *[("edge to hub", "EVENTS_edge", "events.>")] * self._has_edge]
+        for activity, stream, subject in consumers:
             await push.jetstream().subscribe(
                 subject,
                 stream=stream,
@@ -130,3 +138,10 @@ class Workload:
         async for number in rate_limited_count(RATE):
             with suppress(*TRANSIENT):
                 self._count("request", (await client.request("echo", b"%d" % number, timeout=TIMEOUT_S)).data)
+
+
+def run_under_load(operation, **options):
+    """Run an operation on the hub under a `Workload`, and check that it pauses no publisher for long."""
+    pauses = asyncio.run(Workload(**options).run_during(operation))
+    print("longest pauses:", pauses)
+    assert pauses["publish"] <= PAUSE_MAX_S, pauses

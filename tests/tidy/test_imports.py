@@ -83,7 +83,7 @@ JSON_READERS: Final = (
     "services/router/connections/metadata.py",
     "services/shared/engine/",
     "services/shared/wire/json_text.py",
-    "services/supervisor/status/readiness.py",
+    "services/shared/process/readiness.py",
     # These read the tool's own journal, or the output of a program or node that the operator named.
     "services/tools/migrate/journal.py",
     "services/tools/upgrade/",  # must run without msgspec

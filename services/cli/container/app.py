@@ -6,6 +6,7 @@ import os
 import pwd
 import sys
 import time
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,12 +14,13 @@ from msgspec.structs import replace
 from services.cli.container.default_config import choose_config, differs_from_original
 from services.cli.container.take_over import become, take_over
 from services.cli.flags import CheckConfig, Run, parse_command_line
-from services.cli.server import read_file
+from services.cli.server import find_drop_ins, read_file
 from services.jetstream_node.storage.directory import DIRECTORY, check_foreign_streams, temporary_store_dir
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import demands_credentials, load_options
+from services.shared.config.load import load_options
 from services.shared.config.options.node import Options
+from services.shared.config.summary import authenticates_clients
 from services.shared.telemetry.log import sanitize_line
 from services.shared.telemetry.release import SERVER_PROGRAM
 
@@ -50,7 +52,8 @@ def start_container(arguments: list[str]) -> int:
 
 def _load(flags: FlagOverrides) -> Options | None:
     try:
-        return load_options(flags=flags, environ=os.environ, read_file=read_file).options
+        drop_ins = partial(find_drop_ins, os.environ)
+        return load_options(flags=flags, environ=os.environ, read_file=read_file, drop_ins=drop_ins).options
     except ConfigError:
         return None  # the server reports it
 
@@ -64,7 +67,7 @@ def _prepare(options: Options | None) -> None:
             check_foreign_streams(store := os.path.join(parent, DIRECTORY), is_configured=True, report=lambda _: None)
         except ValueError as error:
             raise _StartError(f"Can't start JetStream: {error}") from None
-    if options is not None and _is_open(options):
+    if options is not None and not authenticates_clients(options):
         unused = f", although {TOKEN_VARIABLE} is set" if os.environ.get(TOKEN_VARIABLE) else ""
         _log("WRN", f"The server has no authentication{unused}: anyone who reaches its client port can connect")
     if os.geteuid() == 0 and (name := os.environ.get(RUN_AS_VARIABLE)):
@@ -80,11 +83,6 @@ def _prepare(options: Options | None) -> None:
                 f"Cannot change to user {name}; add the capabilities CHOWN, DAC_OVERRIDE, SETGID and SETUID, "
                 "or use the image's default target"
             ) from None
-
-
-def _is_open(options: Options) -> bool:
-    has_certificates = options.tls is not None and options.tls.verify
-    return not (demands_credentials(options) or options.fleet.client_token or has_certificates)
 
 
 def _log(level: str, text: str) -> None:

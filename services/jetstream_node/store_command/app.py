@@ -24,6 +24,7 @@ from services.shared.config.syntax.parser import parse
 from services.shared.engine.native import S2Session
 from services.shared.files.directory_lock import DirectoryLockedError
 from services.shared.process.command_line import ProgressBar, add_json_option, command_parser, format_epilog, print_json
+from services.shared.process.local_nodes import DATA_DIR_VARIABLE
 from services.shared.wire.json_text import encode_json
 
 KEY_VARIABLE: Final = "JS_KEY"
@@ -69,7 +70,9 @@ def _build_parser() -> argparse.ArgumentParser:
             name, help=text, description=text, epilog=epilog, formatter_class=parser.formatter_class
         )
         add_json_option(command)
-        command.add_argument("store_dir", metavar="DIR", help="the node's store_dir")
+        command.add_argument(
+            "store_dir", metavar="DIR", nargs="?", help="the node's store_dir (default: that of the container's node)"
+        )
         command.add_argument("--stream", help="read only streams with this name")
         command.add_argument(
             "--quarantined", action="store_true", help="read the quarantined replicas instead of the live ones"
@@ -81,15 +84,22 @@ def _build_parser() -> argparse.ArgumentParser:
 
 def run_store(argv: list[str]) -> int:
     """Run the subcommand and return the exit code."""
-    arguments = _build_parser().parse_args(argv)
+    parser = _build_parser()
+    arguments = parser.parse_args(argv)
+    if not (directory := arguments.store_dir or os.environ.get(DATA_DIR_VARIABLE)):
+        parser.error("the following arguments are required: DIR")
     report, code = Report(streams=[], damage=[]), EXIT_FAILED
     try:
         with ExitStack() as stack, redirect_stdout(sys.stderr if arguments.json else sys.stdout):
-            _process_replicas(_open(stack, arguments.store_dir), arguments, report)
+            _process_replicas(_open(stack, directory), arguments, report)
         code, problem = (EXIT_DAMAGED, "the store is damaged") if report["damage"] else (0, "")
     except DecryptionError:
         problem = f"the store is encrypted; put its key into ${KEY_VARIABLE}"
-    except (OSError, ValueError, DirectoryLockedError) as error:
+    except DirectoryLockedError as error:
+        problem = (
+            f"{error}. Stop that node first; with compose, then use `docker compose run --rm NODE natsfleet store`"
+        )
+    except (OSError, ValueError) as error:
         problem = str(error)
     if code == EXIT_FAILED:
         print(f"natsfleet store: {problem}", file=sys.stderr)

@@ -139,7 +139,9 @@ def parse_gatewayz(query: Mapping[str, str]) -> Options:
 
 
 def parse_leafz(query: Mapping[str, str]) -> Options:
-    return {"subscriptions": parse_bool(query, "subs"), "account": query.get("acc", "")}
+    options: Options = {"subscriptions": parse_bool(query, "subs"), "account": query.get("acc", "")}
+    # Servers of other releases reject the option, so it is sent only when it is asked for.
+    return options | {"auth": True} if query.get("auth") in ("1", "true") else options
 
 
 def parse_jsz(query: Mapping[str, str]) -> Options:

@@ -297,7 +297,14 @@ class RouterEndpoints:
                 subjects[sub.cid].append(sub.subject.decode(errors="replace"))
         engine_ns = sources.engine.now_ns()
         leafs = [
-            leafz.describe_leaf(peers[view.cid], view, mode=mode, subjects=subjects.get(view.cid), engine_ns=engine_ns)
+            leafz.describe_leaf(
+                peers[view.cid],
+                view,
+                mode=mode,
+                subjects=subjects.get(view.cid),
+                engine_ns=engine_ns,
+                with_user=options.auth,
+            )
             for view, mode in zip(views, modes, strict=True)
         ]
         return leafz.Leafz(

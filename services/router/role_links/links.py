@@ -1,6 +1,6 @@
 """Accept role links and hand them to the engine.
 
-They arrive over the supervisor's rendezvous socket or from separately started roles.
+They arrive over the supervisor's rendezvous socket, also those of maintenance tools, or from separately started roles.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import trio
 
 from services.shared.engine.handover import ConnKind
 from services.shared.engine.native import ForwardingEngine
+from services.shared.process.maintenance import LINK_ROLE
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RolePlan
 from services.shared.role_link.dialer import REDIAL_S, LinkDialer
 from services.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
@@ -170,7 +171,8 @@ class RoleLinks:
         if not (prefix := self.log_prefix(cid)):
             return False
         # The supervisor already logs when one of its roles exits.
-        should_warn = self._plan.is_separate or reason is CloseReason.PROTOCOL_VIOLATION
+        is_expected = not self._plan.is_separate or self._roles[cid] == LINK_ROLE
+        should_warn = not is_expected or reason is CloseReason.PROTOCOL_VIOLATION
         (self._log.warn if should_warn else self._log.debug)(f"{prefix} - Closed: {detail or reason.text}")
         if (handler := self.handlers.get(_kind_of(self._roles.pop(cid)))) is not None:
             handler.on_close(cid)

@@ -25,6 +25,7 @@ from services.shared.client.handshake import (
     TlsPolicy,
     describe_refusal,
 )
+from services.shared.client.local import open_local_link
 from services.shared.client.settings import ConnectionSettings
 from services.shared.wire.message_line import parse_message_line, split_line
 from services.shared.wire.untrusted_json import decode_json
@@ -145,6 +146,12 @@ class Client:
 
     async def _try_servers(self) -> str:
         clock, causes = asyncio.get_running_loop().time, list[str]()
+        if self.settings.local_node:
+            try:
+                self._adopt(await open_local_link(self.settings.local_node, self._tls, timeout_s=CONNECT_S))
+            except HandshakeError as error:
+                return f"the local node: {error}"
+            return ""
         deadline_s = clock() + max(CONNECT_S, self._timeout_s)
         for remaining in range(len(self._addresses), 0, -1):
             if (left_s := deadline_s - clock()) <= 0:
@@ -157,12 +164,15 @@ class Client:
                 causes.append(f"{address}: {error}")
                 self._addresses.append(self._addresses.pop(0))
                 continue
-            self._link, self._tls, self.info = link, link.tls, link.info
-            self._discover(link.info)
-            link.writer.write(f"SUB {self._replies}.* ".encode() + _REPLIES_SID + b"\r\n")
-            self._reading = asyncio.create_task(self._read(link))
+            self._adopt(link)
             return ""
         return "; or to ".join(causes)
+
+    def _adopt(self, link: Link) -> None:
+        self._link, self._tls, self.info = link, link.tls, link.info
+        self._discover(link.info)
+        link.writer.write(f"SUB {self._replies}.* ".encode() + _REPLIES_SID + b"\r\n")
+        self._reading = asyncio.create_task(self._read(link))
 
     def close(self, error: RequestError | None = None) -> None:
         """Drop the connection, and fail everything that waits on it."""

@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 from services.shared.client.errors import CommandError
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.files.text import decode_text
+from services.shared.process.local_nodes import NODE_VARIABLE, ONLY_NODE
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.untrusted_json import decode_json
@@ -46,6 +47,8 @@ class ConnectionSettings(msgspec.Struct, frozen=True, kw_only=True):
     timeout: str = ""
     socks_proxy: str = ""
     nsc: str = ""
+    local_node: str = ""
+    """Selects a node on this host, whose maintenance socket replaces the URL and the login. No context has it."""
 
     __repr__ = repr_without("url", "password", "token", "user", "creds", "nkey", "user_jwt", "user_seed")
 
@@ -117,8 +120,11 @@ _OPTIONS: Final = (
 )
 
 
-def add_connection_options(parser: argparse.ArgumentParser, side: str = "") -> None:
-    """Add `--server`, `--creds` and the others. With a `side` such as "from", they are `--from` and `--from-creds`."""
+def add_connection_options(parser: argparse.ArgumentParser, side: str = "", *, as_system_user: bool = False) -> None:
+    """Add `--server`, `--creds` and the others. With a `side` such as "from", they are `--from` and `--from-creds`.
+
+    A command that is useful `as_system_user` also gets `--local`.
+    """
     group = parser.add_argument_group(f"connection (--{side})" if side else "connection")
     group.add_argument(
         *([f"--{side}"] if side else ["--server", "-s"]),
@@ -133,6 +139,9 @@ def add_connection_options(parser: argparse.ArgumentParser, side: str = "") -> N
             group.add_argument(*flags, dest=f"{side}.{option.field}", metavar=option.metavar, help=text)
         else:
             group.add_argument(*flags, dest=f"{side}.{option.field}", action="store_true", help=text)
+    if as_system_user:
+        text = f"use the maintenance socket of the node on this host, as a system user (${NODE_VARIABLE} selects one)"
+        group.add_argument("--local", action="store_true", help=text)
     if not side:
         group.add_argument("--no-context", action="store_true", help="ignore the `nats` CLI's selected context")
 
@@ -150,6 +159,11 @@ def resolve_settings(options: argparse.Namespace, environ: Mapping[str, str]) ->
     sent to another server.
     """
     given = _read_environment(environ).override(flags := read_flags(options))
+    if "local" in options and (options.local or (environ.get(NODE_VARIABLE) and not flags.url)):
+        if options.local and replace(flags, timeout="") != ConnectionSettings():
+            raise CommandError("--local takes no server, login or domain")
+        local_node = environ.get(NODE_VARIABLE) or ONLY_NODE
+        return ConnectionSettings(url=DEFAULT_URL, timeout=given.timeout, local_node=local_node)
     if not flags.token and any(getattr(given, name) for name in _KEYS):
         given = replace(given, token="")  # a node's own environment has its clients' token beside the system user's key
     if options.no_context:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, NamedTuple, TypeVar
 
+from services.shared.config.drop_ins import overlay
 from services.shared.config.errors import ConfigError, InvalidOptionsError, NullSecretError, ParseError
 from services.shared.config.schema.merging import merge_blocks
 from services.shared.config.syntax.digest import config_digest
@@ -41,8 +42,10 @@ class _Tree(NamedTuple):
 class ParsedFile:
     """A configuration file with its includes, and the ways to read it."""
 
-    def __init__(self, path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> None:
-        """Raise FileError or ParseError if no reading can be parsed."""
+    def __init__(
+        self, path: str, *, environ: Mapping[str, str], read_file: ReadFile, find_drop_ins: Callable[[str], list[str]]
+    ) -> None:
+        """Raise FileError or ParseError if no reading can be parsed. `find_drop_ins` is given the server's name."""
         text = read_text(path, read_file)
 
         def parse_tree(notes: ParseNotes, *, as_nats_server: bool) -> _Tree | ParseError:
@@ -63,7 +66,9 @@ class ParsedFile:
         if isinstance(digested, ParseError):
             raise digested
         self._path = path
-        self._digest = config_digest(digested.config)
+        name = next((value.data for key, value in digested.config.items() if key.lower() == "server_name"), "")
+        self._drop_ins = [_parse_drop_in(each, environ, read_file) for each in find_drop_ins(str(name))]
+        self._digest = config_digest(overlay(digested.config, (each.config for each in self._drop_ins)))
         self._preferred = preferred
         self._literal = literal if isinstance(literal, _Tree) and not _is_same_tree(literal, preferred) else None
 
@@ -121,13 +126,25 @@ class ParsedFile:
     def _read(self, tree: _Tree, left_out: Mapping[str, str]) -> Reading:
         merged = merge_blocks(tree.config, left_out=left_out)
         is_preferred = tree is self._preferred
+        config = overlay(merged.config, (each.config for each in self._drop_ins))
+        warnings = (*tree.warnings, *(text for each in self._drop_ins for text in each.warnings))
         return Reading(
-            config=merged.config,
+            config=config,
             digest=self._digest,
-            syntax_warnings=tree.warnings,
-            warnings=(*tree.warnings, *merged.warnings, *find_replacements(merged.config)),
+            syntax_warnings=warnings,
+            warnings=(*warnings, *merged.warnings, *find_replacements(config)),
             fallbacks=frozenset(left_out if is_preferred else (*left_out, NOT_AS_JSON)),
         )
+
+
+def _parse_drop_in(path: str, environ: Mapping[str, str], read_file: ReadFile) -> _Tree:
+    """Drop-ins have no fallbacks, because no earlier release has read them."""
+    notes, text = ParseNotes(), read_text(path, read_file)
+    try:
+        merged = merge_blocks(parse(text, file=path, environ=environ, read_file=read_file, notes=notes), left_out={})
+    except ParseError as error:
+        raise ParseError(f"{path}: {error}") from None
+    return _Tree(merged.config, (*notes.warnings, *merged.warnings))
 
 
 def _is_same_tree(tree: _Tree, other: _Tree | ParseError) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from services.shared.config.defaults import with_defaults
@@ -28,12 +28,26 @@ CheckOptions = Callable[[Options], None]
 """Raises ConfigError if a node would not start with the options."""
 
 
+class ConfigFiles(Struct, frozen=True, kw_only=True):
+    """The files that options were loaded from, by path.
+
+    `contents` has those in the configuration's syntax, and `referenced` the others, such as certificates and JWTs.
+    """
+
+    contents: dict[str, bytes] = field(default_factory=dict)
+    referenced: dict[str, bytes] = field(default_factory=dict)
+    drop_ins: tuple[str, ...] = ()
+    modes: dict[str, int] = field(default_factory=dict)
+    """The permissions of `contents`, if the caller has added them."""
+
+
 class LoadedConfig(Struct, frozen=True, kw_only=True):
     """Loaded options, the warnings that nats-server also prints, and the fallbacks that were needed."""
 
     options: Options
     warnings: tuple[str, ...] = ()
     fallbacks: frozenset[str] = frozenset()
+    files: ConfigFiles = field(default_factory=ConfigFiles)
 
 
 def no_stored_jwts(directory: str) -> StoredJwts:
@@ -41,6 +55,11 @@ def no_stored_jwts(directory: str) -> StoredJwts:
     from services.shared.config.jwt.pushed_accounts import StoredJwts
 
     return StoredJwts()
+
+
+def no_drop_ins(server_name: str) -> list[str]:
+    """Return no drop-in files."""
+    return []
 
 
 def _validate(options: Options) -> None:
@@ -57,27 +76,43 @@ def load_options(
     read_stored_jwts: ReadStoredJwts = no_stored_jwts,
     check: CheckOptions = _validate,
     allowed_fallbacks: frozenset[str] | None = None,
+    drop_ins: Callable[[str], list[str]] = no_drop_ins,
 ) -> LoadedConfig:
     """Load the startup options. Flags override the file, which overrides the defaults.
 
     `read_stored_jwts` reads the resolver directory. `check` and `allowed_fallbacks` matter only if the file can be read in
-    several ways (see `fallbacks`). Raise FileError, ParseError, InvalidOptionsError (with at least one error) or
-    ValidationError (TLS flags).
+    several ways (see `fallbacks`). `drop_ins` lists the drop-in files for a server name. Raise FileError, ParseError,
+    InvalidOptionsError (with at least one error) or ValidationError (TLS flags).
     """
     if not flags.config_file:
         return LoadedConfig(options=_with_flags(Options(), flags, read_file))
     # Imported lazily to speed up startup without a config file.
     from services.shared.config.fallbacks import CLIENT_TOKEN, ParsedFile
 
+    files, listed = ConfigFiles(), list[str]()
+
+    def find_drop_ins(server_name: str) -> list[str]:
+        listed.extend(drop_ins(server_name))
+        return listed
+
+    read_config, read_referenced = _recording(read_file, files.contents), _recording(read_file, files.referenced)
     load = partial(
-        ParsedFile(flags.config_file, environ=environ, read_file=read_file).load,
-        lambda reading: _build(reading, flags=flags, read_file=read_file, read_stored_jwts=read_stored_jwts),
+        ParsedFile(flags.config_file, environ=environ, read_file=read_config, find_drop_ins=find_drop_ins).load,
+        lambda reading: _build(reading, flags=flags, read_file=read_referenced, read_stored_jwts=read_stored_jwts),
         check=lambda loaded: check(loaded.options),
     )
     loaded: LoadedConfig = load(allowed=allowed_fallbacks)
     if CLIENT_TOKEN in loaded.fallbacks and not demands_credentials(loaded.options):
         loaded = load(allowed=loaded.fallbacks - {CLIENT_TOKEN})  # Its error must stop the node, or the port is open.
-    return loaded
+    return replace(loaded, files=replace(files, drop_ins=tuple(listed)))
+
+
+def _recording(read_file: ReadFile, record: dict[str, bytes]) -> ReadFile:
+    def read(path: str) -> bytes:
+        record[path] = read_file(path)
+        return record[path]
+
+    return read
 
 
 def demands_credentials(options: Options) -> bool:
@@ -95,6 +130,7 @@ def reload_options(
     read_stored_jwts: ReadStoredJwts = no_stored_jwts,
     check: CheckOptions = _validate,
     allowed_fallbacks: frozenset[str] = frozenset(),
+    drop_ins: Callable[[str], list[str]] = no_drop_ins,
 ) -> LoadedConfig:
     """Reread the config file and apply the flags that survive a reload.
 
@@ -110,6 +146,7 @@ def reload_options(
         read_stored_jwts=read_stored_jwts,
         check=check,
         allowed_fallbacks=allowed_fallbacks,
+        drop_ins=drop_ins,
     )
 
 

@@ -48,15 +48,21 @@ def send_link(rendezvous: int, role: str) -> socket.socket:
     role_end, router_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     enlarge_send_buffer(role_end)
     enlarge_send_buffer(router_end)
-    with router_end, socket.socket(fileno=os.dup(rendezvous)) as channel:
-        channel.settimeout(0)
+    with router_end:
         try:
-            socket.send_fds(channel, [role.encode()], [router_end.fileno()])
+            pass_link(rendezvous, role, router_end)
         except OSError:
             role_end.close()
             raise
     role_end.setblocking(False)
     return role_end
+
+
+def pass_link(rendezvous: int, role: str, router_end: socket.socket) -> None:
+    """Pass a copy of a link's end to the router, without waiting. Raise OSError if the send fails."""
+    with socket.socket(fileno=os.dup(rendezvous)) as channel:
+        channel.settimeout(0)
+        socket.send_fds(channel, [role.encode()], [router_end.fileno()])
 
 
 def receive_links(rendezvous: socket.socket) -> list[PassedLink]:

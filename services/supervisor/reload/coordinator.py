@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
-from services.shared.process.control import ApplyJwts, CertificateStatus, ChangeAccounts, Reload, ReloadOutcome
+from services.shared.process.control import ApplyJwts, CertificateStatus, ChangeAccounts, Reload
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.process.role_process import RoleProcess
 from services.supervisor.reload.pending import PendingReload, Requester
@@ -15,6 +15,7 @@ from services.supervisor.reload.result import ReloadError, ReloadResult
 from services.supervisor.status.files import StatusFiles
 
 if TYPE_CHECKING:
+    from services.shared.config.changes import ConfigChanges
     from services.supervisor.reload.certificates import CertificateWatch
 
 
@@ -55,6 +56,10 @@ class ReloadCoordinator:
             self._respond(requester, error=str(error))
             return
         self._broadcast(reloaded, requester)
+
+    def compare_with_files(self) -> ConfigChanges:
+        """Return what a reload would do. Call this only in a child process."""
+        return self._reloader.compare_with_files()
 
     def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
@@ -142,5 +147,5 @@ class ReloadCoordinator:
         self._respond(pending.requester)
 
     def _respond(self, requester: Requester | None, *, error: str = "") -> None:
-        if requester is not None and requester.role in self._running:
-            self._running[requester.role].send(ReloadOutcome(request_id=requester.request_id, error=error))
+        if requester is not None:
+            requester(error)

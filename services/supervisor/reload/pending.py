@@ -6,8 +6,8 @@ A reload is only logged and acknowledged once it is in effect. A dead or unrespo
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Final
 
 from services.shared.telemetry.log import Level
 
@@ -15,11 +15,8 @@ RELOAD_TIMEOUT_NS: Final = 2_000_000_000
 """How long to wait for the roles before treating a reload as complete."""
 
 
-class Requester(NamedTuple):
-    """The role that requested a reload, and the ID that it expects in the outcome."""
-
-    role: str
-    request_id: int
+Requester = Callable[[str], None]
+"""Is told the error of the reload that it has asked for, or an empty string."""
 
 
 class PendingReload:

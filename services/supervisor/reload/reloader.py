@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
+from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
 from services.shared.telemetry.log_stream import LogTargetError
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult
 
 if TYPE_CHECKING:
+    from services.shared.config.changes import ConfigChanges
     from services.shared.config.jwt.loaded_accounts import LoadedAccounts
     from services.shared.config.options.accounts import AccountOptions
     from services.supervisor.reload.certificates import CertificateWatch
@@ -26,11 +28,18 @@ class Reloader:
     `check_options` raises ConfigError if a role would not start with some options.
     """
 
-    __slots__ = ("_accounts", "_check_options", "_log", "_reload_config", "options")
+    __slots__ = ("_accounts", "_check_options", "_files", "_log", "_reload_config", "options")
 
     def __init__(
-        self, options: Options, log: LogWriter, reload_config: ReloadFunction, check_options: Callable[[Options], None]
+        self,
+        options: Options,
+        files: ConfigFiles,
+        *,
+        log: LogWriter,
+        reload_config: ReloadFunction,
+        check_options: Callable[[Options], None],
     ) -> None:
+        self._files = files
         self._check_options = check_options
         self.options = options
         self._accounts: LoadedAccounts | None = None
@@ -46,7 +55,16 @@ class Reloader:
             except LogTargetError as error:
                 raise ReloadError(str(error)) from error
         self.replace_options(reloaded.options)
+        self._files = reloaded.files
         return reloaded
+
+    def compare_with_files(self) -> ConfigChanges:
+        """Return what a reload would do. Call this only in a child process, because it uses up a reload's state."""
+        from services.supervisor.reload.comparison import compare_with_files
+
+        return compare_with_files(
+            self.options, self._files, reload_config=self._reload_config, check_options=self._check_options
+        )
 
     def replace_options(self, options: Options) -> None:
         self.options, self._accounts = options, None

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from msgspec import Struct
+from msgspec import Struct, field
 
+from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
 from services.shared.telemetry.log import Level
 
@@ -18,7 +19,22 @@ if TYPE_CHECKING:
 
 
 class ReloadError(Exception):
-    """The new configuration was rejected. The message is logged after `Failed to reload server configuration:`."""
+    """The new configuration was rejected. The message is logged after `Failed to reload server configuration:`.
+
+    `files` tells which drop-in files were found.
+    """
+
+    def __init__(self, text: str, files: ConfigFiles | None = None) -> None:
+        super().__init__(text)
+        self.files = files or ConfigFiles()
+
+
+class RestartNeededError(ReloadError):
+    """The new `options` are valid, but only a restart can apply them."""
+
+    def __init__(self, text: str, files: ConfigFiles, options: Options) -> None:
+        super().__init__(text, files)
+        self.options = options
 
 
 class ReloadResult(Struct, frozen=True, kw_only=True):
@@ -34,6 +50,7 @@ class ReloadResult(Struct, frozen=True, kw_only=True):
     level: Level = "INF"
     changes: AccountChanges | None = None
     """Set if only accounts changed."""
+    files: ConfigFiles = field(default_factory=ConfigFiles)
 
 
 ReloadFunction = Callable[[Options], ReloadResult]

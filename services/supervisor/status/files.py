@@ -10,13 +10,16 @@ from collections.abc import Mapping
 from posixpath import normpath
 from urllib.parse import quote
 
+import msgspec
+
 from services.shared.config.options.node import Options
+from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey
+from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, RunDir
 from services.shared.process.role_plan import MONITORING_LISTENER
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.startup import write_pid_file
 from services.supervisor.node.state import Node
 from services.supervisor.status.ports_file import build_listener_urls, encode_ports_file, ports_file_name
-from services.supervisor.status.readiness import SUPERVISOR, ReadinessRecord, RunDir
 
 
 def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:
@@ -31,23 +34,25 @@ def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:
 class StatusFiles:
     """Maintains a node's status files. `run_dir` is None if the directory could not be created."""
 
-    __slots__ = ("_log", "_node", "_ports_path", "_run_dir")
+    __slots__ = ("_log", "_name", "_node", "_ports_path", "_run_dir")
 
     def __init__(self, node: Node, log: LogWriter, run_dir: RunDir | None) -> None:
         self._node = node
         self._log = log
         self._run_dir = run_dir
         self._ports_path = ""
+        # Separately started roles may share the directory.
+        self._name = (
+            f"{SUPERVISOR}-{node.plan.roles[0].name}" if node.is_separate and not node.rendezvous else SUPERVISOR
+        )
 
     def start(self, *, since: str, options: Options) -> None:
         """Write the supervisor's record, which lists the expected roles. `since` is an RFC 3339 timestamp."""
         ports = {name: listener.port for name, listener in self._node.listeners.items()}
         roles = tuple(role.name for role in self._node.plan.roles)
-        # Separately started roles may share the directory.
-        role = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
         self._write_record(
             ReadinessRecord(
-                role=role,
+                role=self._name,
                 pid=self._node.pid,
                 ports=ports,
                 since=since,
@@ -56,6 +61,14 @@ class StatusFiles:
                 monitor_url=_monitor_url(options, ports),
             )
         )
+
+    def write_key(self, key: MaintenanceKey) -> None:
+        """Tell this user's tools how to reach the maintenance socket. Call `start` first."""
+        if self._run_dir is not None:
+            try:
+                self._run_dir.write_secret(self._name, KEY_SUFFIX, msgspec.json.encode(key))
+            except OSError as error:
+                self._log.write("ERR", f"Error writing the key of the maintenance socket: {error}")
 
     def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str, problem: str) -> None:
         """Write the role's readiness record."""

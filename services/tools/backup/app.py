@@ -54,7 +54,7 @@ def main(arguments: list[str]) -> int:
     )
     add_scope_options(parser)
     parser.add_argument("--full", action="store_true", help="copy everything again, and share nothing with other runs")
-    add_connection_options(parser)
+    add_connection_options(parser, as_system_user=True)
     options = parser.parse_args(arguments)
     if options.all_accounts and options.account:
         parser.error("--all-accounts cannot be combined with --account")

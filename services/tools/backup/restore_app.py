@@ -48,7 +48,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--replicas", type=int, choices=range(1, 6), help="replica count (default: as in the backup)")
     parser.add_argument("--drop-placement", action="store_true", help="leave out the placement cluster and tags")
     parser.add_argument("--dry-run", action="store_true", help="say what would be restored, and change nothing")
-    add_connection_options(parser)
+    add_connection_options(parser, as_system_user=True)
     options = parser.parse_args(arguments)
     return run_command(parser.prog, lambda: asyncio.run(_restore(options)), as_json=options.json)
 

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import argparse
-import json
 import re
 from pathlib import Path
-from urllib.parse import quote
 
 from services.shared.client.errors import CommandError
 from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind, public_key
+from services.shared.identity.nkeys import KeyKind
 from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import progress, run_command
 from services.tools.init.certificates import issue_hub_certificate
 from services.tools.init.directory import SecretsDirectory
+from services.tools.init.generated import (
+    format_config,
+    format_edge_login,
+    write_leafnode_users,
+    write_routes,
+    write_system_users,
+)
 from services.tools.init.operator import create_operator
 
 
@@ -55,25 +60,20 @@ def _parse_addresses(text: str) -> list[str]:
 
 def _generate(options: argparse.Namespace) -> None:
     hub, edge = SecretsDirectory(options.directory / "secrets"), SecretsDirectory(options.directory / "edge-secrets")
-    route, leaf = hub.password("route"), hub.password("edge")
-    routes = [f"nats://route:{quote(route, safe='')}@{address}" for address in options.routes]
-    hub.write("routes.conf", _format_config(authorization={"user": "route", "password": route}, routes=routes))
-    hub.write("leafnodes.conf", _format_config(authorization={"user": "edge", "password": leaf}))
-    hub.write("system.conf", _format_config(users=[{"nkey": public_key(hub.seed("system", KeyKind.USER))}]))
+    hub.password("route")
+    hub.password("edge")
+    hub.seed("system", KeyKind.USER)
+    write_routes(hub, options.routes)
+    write_leafnode_users(hub)
+    write_system_users(hub)
     hosts = [*(address.rpartition(":")[0] for address in options.leafnodes), *options.host]
     edge.write("ca.pem", issue_hub_certificate(hub, [host.strip("[]") for host in hosts]))
     if options.operator:
         edge.write("edge.creds", create_operator(hub))
-        remote = _format_config(
+        remote = format_config(
             urls=[f"tls://{listener}" for listener in options.leafnodes], credentials="edge-secrets/edge.creds"
         )
     else:
-        remote = _format_config(
-            urls=[f"tls://edge:{quote(leaf, safe='')}@{listener}" for listener in options.leafnodes]
-        )
+        remote = format_config(urls=[f"tls://{format_edge_login(hub)}@{listener}" for listener in options.leafnodes])
     edge.write("hub.conf", remote)
     progress(f"Secrets are in {options.directory / 'secrets'}")
-
-
-def _format_config(**options: object) -> str:
-    return "\n".join(f"{name}: {json.dumps(value, ensure_ascii=False)}" for name, value in options.items())

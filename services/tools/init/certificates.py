@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
@@ -22,7 +23,7 @@ _CA_NAME: Final = x509.Name.from_rfc4514_string("CN=natsfleet leafnode CA")
 
 
 def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> str:
-    """Issue `hub.pem` for these hosts and return the CA certificate."""
+    """Issue `hub.pem` for these hosts, unless it has half of its lifetime left. Return the CA certificate."""
     ca_key = _load_or_create_key(directory, "ca")
 
     def sign(builder: x509.CertificateBuilder, lifetime: timedelta) -> str:
@@ -34,11 +35,25 @@ def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> 
     ca = x509.CertificateBuilder().subject_name(_CA_NAME).public_key(ca_key.public_key())
     ca = ca.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     hub = x509.CertificateBuilder().subject_name(x509.Name.from_rfc4514_string("CN=natsfleet hub"))
-    hub = hub.public_key(_load_or_create_key(directory, "hub").public_key())
-    hub = hub.add_extension(x509.SubjectAlternativeName(map(_host_name, dict.fromkeys(hosts))), critical=False)
+    key = _load_or_create_key(directory, "hub").public_key()
+    names = x509.SubjectAlternativeName(map(_host_name, dict.fromkeys(hosts)))
+    hub = hub.public_key(key).add_extension(names, critical=False)
     hub = hub.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-    directory.write("hub.pem", sign(hub, HUB_LIFETIME))
-    return directory.read_or_create("ca.pem", lambda: sign(ca, CA_LIFETIME))
+    ca_pem = directory.read_or_create("ca.pem", lambda: sign(ca, CA_LIFETIME))
+    if not directory.has("hub.pem") or not _is_current(directory.read("hub.pem"), key, names, ca_pem):
+        directory.write("hub.pem", sign(hub, HUB_LIFETIME))
+    return ca_pem
+
+
+def _is_current(pem: str, key: ec.EllipticCurvePublicKey, names: x509.SubjectAlternativeName, ca_pem: str) -> bool:
+    try:
+        certificate = x509.load_pem_x509_certificate(pem.encode())
+        certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem.encode()))
+        has_names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value == names
+    except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
+        return False
+    is_fresh = certificate.not_valid_after_utc - datetime.now(UTC) > HUB_LIFETIME / 2
+    return has_names and is_fresh and certificate.public_key() == key
 
 
 def _load_or_create_key(directory: SecretsDirectory, name: str) -> ec.EllipticCurvePrivateKey:

@@ -6,10 +6,16 @@ import os
 import secrets
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
 from services.shared.files.atomic_write import write_atomically
 from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity import nkeys
+
+NEXT: Final = ".next"
+"""The suffix of a value that is accepted, but not in use yet."""
+PREVIOUS: Final = ".previous"
+"""The suffix of a value that has been replaced, but is still accepted."""
 
 
 class SecretsDirectory:
@@ -19,15 +25,44 @@ class SecretsDirectory:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._path = path
 
+    def has(self, name: str) -> bool:
+        """Return whether a file exists."""
+        return (self._path / name).exists()
+
+    def read(self, name: str) -> str:
+        """Return a file's contents."""
+        return decode_trimmed_lines((self._path / name).read_bytes()).strip()
+
     def write(self, name: str, text: str) -> None:
-        """Replace a file atomically."""
+        """Replace a file atomically. If root does that, the file belongs to the directory's owner, who runs the node."""
         write_atomically(str(self._path / name), f"{text.strip()}\n".encode())
+        if os.geteuid() == 0:
+            owner = self._path.stat()
+            os.chown(self._path / name, owner.st_uid, owner.st_gid)
+
+    def remove(self, *names: str) -> None:
+        """Remove files if they exist."""
+        for name in names:
+            (self._path / name).unlink(missing_ok=True)
 
     def read_or_create(self, name: str, generate: Callable[[], str]) -> str:
         """Return a file's contents, generating them on first use."""
-        if not (self._path / name).exists():
+        if not self.has(name):
             self.write(name, generate())
-        return decode_trimmed_lines((self._path / name).read_bytes()).strip()
+        return self.read(name)
+
+    def accepted(self, name: str) -> list[str]:
+        """Return the value in use, followed by the other one while the secret is being replaced."""
+        names = [name, *filter(self.has, (name + NEXT, name + PREVIOUS))]
+        return list(dict.fromkeys(map(self.read, names)))
+
+    def promote(self, name: str, *, source: str, keep_as: str) -> None:
+        """Use the value with the suffix `source`, if there is one. Both values are accepted at every moment."""
+        if self.has(name + source):
+            if (value := self.read(name + source)) != self.read(name):
+                self.write(name + keep_as, self.read(name))
+                self.write(name, value)
+            self.remove(name + source)
 
     def password(self, name: str) -> str:
         """Return the named password, generating it on first use."""

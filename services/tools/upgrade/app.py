@@ -14,6 +14,7 @@ from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 from services.tools.upgrade.processes import Processes
 from services.tools.upgrade.rollout import Outcome, Rollout
+from services.tools.upgrade.secret_change import SECRETS, SecretChange
 from services.tools.upgrade.systemd import Systemd
 
 
@@ -21,13 +22,20 @@ def main(arguments: list[str]) -> int:
     """Run the command and return the exit code."""
     parser = command_parser(
         "rolling-upgrade",
-        "Replaces the nodes of a cluster one at a time. Run the same command again to resume.",
+        "Changes the build, the settings or a secret of a cluster, one node at a time. Run it again to resume.",
         example="rolling-upgrade compose --to natsfleet:next --dry-run",
     )
     parser.add_argument("deployment", choices=("compose", "systemd", "processes"))
     goal = parser.add_mutually_exclusive_group(required=True)
     goal.add_argument("--to", metavar="BUILD", help="an image, a virtual environment, or a natsfleet executable")
-    goal.add_argument("--rollback", action="store_true", help="return to the builds before the last upgrade")
+    goal.add_argument(
+        "--apply", action="store_true", help="keep the build, and apply changed settings and compose files"
+    )
+    goal.add_argument(
+        "--replace-secret", choices=SECRETS, help="use a new route password, edge password or system user"
+    )
+    goal.add_argument("--retire-secret", choices=SECRETS, help="stop accepting the value that was replaced")
+    goal.add_argument("--rollback", action="store_true", help="undo the last change")
     goal.add_argument("--finalize", action="store_true", help="allow the newest stored format; rules out a rollback")
     parser.add_argument(
         "--node",
@@ -43,6 +51,14 @@ def main(arguments: list[str]) -> int:
         default=600,
         metavar="SECONDS",
         help="timeout of each wait for the cluster (default: 600)",
+    )
+    parser.add_argument("--restart", action="store_true", help="restart every node, even if nothing seems to differ")
+    parser.add_argument(
+        "--allow-change",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="make a change that was refused as a possible accident; the refusal gives its name",
     )
     parser.add_argument("--allow-r2-pause", action="store_true", help="allow R2 groups to pause during a restart")
     parser.add_argument(
@@ -62,6 +78,8 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.node and options.deployment == "compose":
         parser.error("compose takes no --node")
+    if options.restart and options.to is None and not options.apply:
+        parser.error("--restart goes with --apply or --to")
     return run_command(parser.prog, lambda: _run(options), as_json=options.json)
 
 
@@ -86,10 +104,20 @@ def _run(options: argparse.Namespace) -> Outcome:
             deployment = Processes(journal.launches, journal.save)
         if not nodes or any(len(set(column)) < len(nodes) for column in zip(*nodes, strict=True)):
             raise CommandError("name each node once, with --node or the compose label natsfleet.node")
-        tolerances = Tolerances(options.allow_r2_pause, options.allow_memory_loss, options.skip_config_check)
+        tolerances = Tolerances(
+            options.allow_r2_pause,
+            options.allow_memory_loss,
+            options.skip_config_check,
+            frozenset(options.allow_change),
+        )
         rollout = Rollout(deployment, nodes, journal, tolerances, timeout_s=options.timeout)
         if options.finalize:
             return rollout.finalize(dry_run=options.dry_run)
+        if name := options.replace_secret or options.retire_secret or (options.rollback and journal.secret):
+            secret = SecretChange(name, rollout, deployment, journal)
+            if options.retire_secret:
+                return secret.retire(is_forced=name in options.allow_change, dry_run=options.dry_run)
+            return (secret.roll_back if options.rollback else secret.replace)(dry_run=options.dry_run)
         if options.rollback:
             return rollout.roll_back(dry_run=options.dry_run)
-        return rollout.upgrade(options.to, dry_run=options.dry_run)
+        return rollout.change(options.to, restarts=options.restart, dry_run=options.dry_run)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import NamedTuple, TypedDict
+from typing import NamedTuple, NotRequired, TypedDict
 
 from services.tools.probe import Response
 
@@ -37,6 +37,8 @@ class BuildInfo(TypedDict):
     version: str
     cluster_protocol: int
     store_format_max: int
+    has_config_summary: NotRequired[bool]
+    """The build has `--summary`, drop-in files and the maintenance socket."""
 
 
 class Tolerances(NamedTuple):
@@ -45,6 +47,8 @@ class Tolerances(NamedTuple):
     r2_pause: bool
     memory_loss: bool
     unchecked_config: bool = False
+    changes: frozenset[str] = frozenset()
+    """The names of the risks that the operator takes."""
 
 
 def parse_verdict(response: Response) -> Verdict:

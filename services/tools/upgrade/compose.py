@@ -2,35 +2,44 @@
 
 from __future__ import annotations
 
-import json
 import os
-import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, cast
 
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.command import progress
-from services.tools.upgrade.deployment import Node, names_config, run
+from services.tools.upgrade import compose_files
+from services.tools.upgrade.compose_definition import (
+    Container,
+    Service,
+    describe_differences,
+    find_risks,
+    get_labels,
+    get_mounts,
+    get_ports,
+)
+from services.tools.upgrade.compose_project import ComposeProject, inspect_image
+from services.tools.upgrade.deployment import (
+    LOCAL_NODE_VARIABLE,
+    DefinitionChanges,
+    Deployment,
+    Node,
+    names_config,
+    run,
+)
 from services.tools.upgrade.identity import fetch_varz, mismatch, parse_varz
+from services.tools.upgrade.risks import Risk
 
 NODE_LABEL: Final = "natsfleet.node"
 MONITORING_PORT: Final = 8222
 LOG_LINES: Final = 15
-_UP: Final = ("docker", "compose", "up", "--detach", "--no-build")
+_UP: Final = ("up", "--detach", "--no-build")
 _SERVER_PROGRAMS: Final = (PRODUCT, SERVER_PROGRAM, "docker-entrypoint.sh")
 
 
-class _Container(NamedTuple):
-    id: str
-    image: str
-    command: list[str]
-    environment: list[str]
-    status: str
-
-
-class Compose:
+class Compose(Deployment):
     """A Docker Compose `Deployment`.
 
     `docker compose up` recreates at once all containers whose image is not the one that the services' tag names. That
@@ -40,145 +49,226 @@ class Compose:
     has_shared_build = True
 
     def __init__(self) -> None:
-        self._services = json.loads(run("docker", "compose", "config", "--format", "json"))["services"]
+        self._project = ComposeProject()
+        self._is_rollback = False
 
     def nodes(self) -> list[Node]:
-        """Return the labelled services that publish a monitoring port."""
-        return [
-            Node(name, f"http://{port.get('host_ip', '127.0.0.1')}:{port['published']}")
-            for name, service in sorted(self._services.items())
-            for port in service.get("ports", ())
-            if service.get("labels", {}).get(NODE_LABEL) == name and port["target"] == MONITORING_PORT
-        ]
+        """Return the labelled services that publish a monitoring port, both now and in the files."""
+        containers, nodes = self._project.containers(), []
+        for name, service in sorted(self._project.services.items()):
+            ports = [port for port in get_ports(service) if port["target"] == MONITORING_PORT]
+            if _node_of(service) != name or not ports:
+                continue
+            if name in containers:
+                bindings = (containers[name]["HostConfig"].get("PortBindings") or {}).get(f"{MONITORING_PORT}/tcp", ())
+                ports = [port for port in ports if port.get("published") in [each["HostPort"] for each in bindings]]
+            if not ports:
+                raise CommandError(
+                    f"the files move the monitoring port of {name}; publish the old and the new one first"
+                )
+            nodes.append(Node(name, f"http://{ports[0].get('host_ip', '127.0.0.1')}:{ports[0]['published']}"))
+        if nodes and not containers:
+            raise CommandError(
+                f"the project {self._project.name!r} has no containers; run the command in the directory and with the "
+                "COMPOSE_PROJECT_NAME of `docker compose up`"
+            )
+        return nodes
 
     def resolve(self, node: Node, build: str) -> str:
         """Return the image ID."""
         return run("docker", "image", "inspect", "--format", "{{.Id}}", "--", build)
 
     def current_build(self, node: Node) -> str:
-        """Return the running image.
+        """Return the running image."""
+        return self._container(node.handle)["Image"]
 
-        Fail if this shell would recreate a container differently, such as without its NATS_TOKEN.
-        """
-        for name in self._node_services(node):
-            container, service = self._container(name), self._services[name]
-            variables = {key: value for key, value in service.get("environment", {}).items() if value is not None}
-            # `compose config` escapes a dollar sign by doubling it.
-            changed = [
-                key
-                for key, value in variables.items()
-                if f"{key}={value.replace('$$', '$')}" not in container.environment
-            ]
-            if changed or container.command != (service.get("command") or container.command):
-                raise CommandError(
-                    f"{name} was started with a different {', '.join(changed) or 'command'}; "
-                    "set NATS_TOKEN, NATS_HOST and COMPOSE_FILE as for `docker compose up`"
-                )
-        return self._container(node.handle).image
+    def compare_definition(self, node: Node) -> DefinitionChanges:
+        """Compare the node's containers with their services, as Compose does before it recreates one."""
+        project, lines, risks = self._project, list[str](), list[Risk]()
+        containers = project.containers()
+        running = self._read_running(containers, node)
+        for name in dict.fromkeys((*self._node_services(node), *running)):
+            old, new = running.get(name), project.services.get(name)
+            if old is None or new is None:
+                found = ["service added" if old is None else "service removed"]
+            elif project.was_created_from(containers, name, new):
+                continue
+            else:
+                found = describe_differences(old, new)
+                risks += find_risks(old, new)
+                if not project.was_created_from(containers, name, old) and not self._is_rollback:
+                    found.append("Compose sees further differences, which a rollback may not restore")
+            lines += [text if name == node.handle else f"{name}: {text}" for text in found]
+        if lines and node.handle in containers and (dropped := project.list_dropped_files(containers[node.handle])):
+            text = f"the node was started with {', '.join(dropped)}, which COMPOSE_FILE does not name in this shell"
+            risks = [Risk("COMPOSE_FILE", text), *risks]
+        return DefinitionChanges(lines, risks)
+
+    def keep_definitions(self) -> bool:
+        """Keep the running definitions, unless they are those of the files."""
+        services, running = self._project.services, self._read_running(self._project.containers())
+        previous: dict[str, Service | None] = {name: old for name, old in running.items() if old != services.get(name)}
+        previous |= {name: None for name, service in services.items() if _node_of(service) and name not in running}
+        self._project.keep(previous, image=self.current_build(self.nodes()[0]))
+        return bool(previous)
+
+    def use_previous_definitions(self, *, are_kept: bool) -> None:
+        """Aim at the kept definitions, and at the running ones of the services that the last change left alone."""
+        project, running = self._project, self._read_running(self._project.containers())
+        kept = project.read_kept() if are_kept else {}
+        # Without kept definitions, a service that has no container was added to the files. A node itself cannot be.
+        added = [name for name, each in project.services.items() if _node_of(each) not in ("", name) and not are_kept]
+        project.aim_at(dict.fromkeys(added) | running | kept)
+        self._is_rollback = True
+
+    def publish_definitions(self) -> None:
+        """Write or remove the override file of a rollback."""
+        if not self._project.publish():
+            return
+        override = compose_files.OVERRIDE_FILE
+        if override in os.environ.get("COMPOSE_FILE", override):
+            advice = "`.env` names it, so `docker compose up` changes nothing, unless you give it -f"
+        else:
+            advice = (
+                f"Add `:{override}` to this shell's COMPOSE_FILE, or `docker compose up` replaces all nodes at once"
+            )
+        progress(f"The compose files differ from the nodes' definitions, which {override} now holds. {advice}.")
 
     def check_url(self, node: Node) -> None:
         """Compare the server behind the published port with the container's, which may be on another Docker host."""
-        url = f"http://127.0.0.1:{MONITORING_PORT}/varz"
-        own = parse_varz(run("docker", "compose", "exec", "-T", node.handle, "natsfleet", "health", url))
+        own = parse_varz(self._execute(node, "health", f"http://127.0.0.1:{MONITORING_PORT}/varz"))
         if own.get("server_id") != (varz := fetch_varz(node))["server_id"]:
             raise mismatch(node, varz)
 
     def version(self, node: Node, build: str) -> str:
         """Query the version in a temporary container."""
-        return run("docker", "run", "--rm", "--entrypoint", "natsfleet", build, "version", "--json")
+        return run("docker", "run", "--rm", "--network=none", "--entrypoint", "natsfleet", build, "version", "--json")
 
-    def check_config(self, node: Node, build: str) -> None:
-        """Run `-t` in a temporary container with the mounts and variables of each of the node's containers."""
+    def check_config(self, node: Node, build: str, flag: str) -> str:
+        """Check each of the node's services in a temporary container that has its definition, but writes nothing."""
+        outputs = []
         for name in self._node_services(node):
-            service, container = self._services[name], self._container(name)
-            entrypoint = service.get("entrypoint") or []
-            arguments = [*entrypoint[1:], *container.command]
-            if not names_config(arguments) or (entrypoint and os.path.basename(entrypoint[0]) not in _SERVER_PROGRAMS):
-                continue
-            values = dict(variable.partition("=")[::2] for variable in container.environment)
-            # The values are passed in the environment, because arguments are visible to other users.
-            variables = {key: values[key] for key in service.get("environment", {}) if key in values}
-            settings = {"workdir": service.get("working_dir"), "user": service.get("user")}
-            settings["entrypoint"] = entrypoint[0] if entrypoint else None
-            flags = [f"--{flag}={value}" for flag, value in settings.items() if value]
-            flags += ["--network=none", f"--volumes-from={container.id}:ro", *(f"--env={key}" for key in variables)]
-            docker = shutil.which("docker") or "docker"
-            run(docker, "run", "--rm", *flags, build, *arguments, "-t", environment={**os.environ, **variables})
+            service = self._project.services[name]
+            entrypoint = cast("list[str]", service.get("entrypoint") or [])
+            default = [] if entrypoint else inspect_image(build).get("Cmd") or []
+            command = cast("list[str]", service.get("command") or default)
+            is_server = not entrypoint or os.path.basename(entrypoint[0]) in _SERVER_PROGRAMS
+            if is_server and names_config([*entrypoint[1:], *command]):
+                mounts = [mount | {"read_only": mount["type"] != "tmpfs"} for mount in get_mounts(service)]
+                outputs.append(self._project.run_once(name, image=build, command=[*command, flag], volumes=mounts))
+        return outputs[0] if outputs else ""
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin` in the container, whose environment holds the system credentials."""
-        return run("docker", "compose", "exec", "-T", node.handle, "natsfleet", "admin", *arguments)
+        """Run `natsfleet admin` in the container. An earlier release takes the system credentials from its environment."""
+        return self._execute(node, "admin", *arguments)
+
+    def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
+        """Run `natsfleet secret` like the service that generates the secrets, because only that may write them."""
+        if not (helpers := self._helpers(node)):
+            raise CommandError(f"{node.handle} does not depend on a service that runs `natsfleet init`")
+        return self._project.run_once(helpers[0], image=build, entrypoint=[PRODUCT, "secret"], command=list(arguments))
+
+    def host_path(self, node: Node, path: str) -> str:
+        """Return the file that a bind mount shows at `path`."""
+        mounts = get_mounts(self._read_running(self._project.containers(), node)[node.handle])
+        covering = [mount for mount in mounts if f"{path}/".startswith(f"{mount['target'].rstrip('/')}/")]
+        mount = max(covering, key=lambda each: len(each["target"]), default=None)
+        return mount["source"] + path.removeprefix(mount["target"]) if mount and mount["type"] == "bind" else ""
 
     def stop(self, node: Node) -> None:
-        """Stop the containers through lame duck mode."""
-        for container in run("docker", "compose", "ps", "--all", "--quiet", node.handle).split():
-            _keep_image(_inspect(container).image)
-        run("docker", "compose", "stop", *self._node_services(node))
+        """Stop the containers through lame duck mode, first those that use the network of another."""
+        containers = self._node_containers(self._project.containers(), node)
+        for container in containers.values():
+            _keep_image(container["Image"])
+        for is_role in (True, False):
+            if ids := [each["Id"] for name, each in containers.items() if (name != node.handle) == is_role]:
+                run("docker", "stop", *ids)
 
     def start(self, node: Node, build: str) -> None:
         """Recreate the node's containers, and leave the tag on `build`."""
         self.set_shared_build(node, build)
         names = self._node_services(node)
+        containers = self._node_containers(self._project.containers(), node)
+        if obsolete := [each["Id"] for name, each in containers.items() if name not in names]:
+            run("docker", "rm", *obsolete)
         # --no-deps changes the hash of a service in Compose 2, so the next `up` would recreate the node. But without it,
         # Compose would replace another node that this one depends on.
-        needs_other_node = any(self._node_of(name) for name in self._dependencies(node))
+        needs_other_node = any(_node_of(self._project.services[name]) for name in self._dependencies(node))
         if needs_other_node:
             progress(f"  {node.handle} depends on another node, so Compose 2 may recreate it at the next `up`")
-        run(*_UP, *["--no-deps"] * needs_other_node, "--force-recreate", *names)
+        self._project.compose(*_UP, *["--no-deps"] * needs_other_node, "--force-recreate", *names)
 
     def set_shared_build(self, node: Node, build: str) -> None:
         """Tag the build, and bring the services that prepare the node up to date with it.
 
         When Compose 2.26 recreates such a service, it also recreates all that depend on it and are part of that command.
         """
-        tag = self._services[node.handle]["image"]
+        tag = str(self._project.services[node.handle]["image"])
         with suppress(CommandError):  # the tag may have been removed
             _keep_image(self.resolve(node, tag))
         run("docker", "tag", build, tag)
-        dependencies = self._dependencies(node)
-        if not any(map(self._node_of, dependencies)) and (
-            helpers := [name for name in dependencies if self._services[name].get("image") == tag]
-        ):
-            run(*_UP, *helpers)
-
-    def release(self, node: Node) -> None:
-        """Compose has all that a start needs."""
+        project, containers = self._project, self._project.containers()
+        if outdated := [
+            name
+            for name in self._helpers(node)
+            if name not in containers
+            or containers[name]["Image"] != build
+            or not project.was_created_from(containers, name, project.services[name])
+        ]:
+            project.compose(*_UP, *outdated)
 
     def exit_report(self, node: Node) -> str:
         """Report exited containers, including those that Docker is restarting."""
-        exited = [name for name in self._node_services(node) if self._container(name).status != "running"]
-        if not exited:
+        containers = self._node_containers(self._project.containers(), node)
+        if not (exited := [name for name, each in containers.items() if each["State"]["Status"] != "running"]):
             return ""
-        return "its log ends with:\n" + run("docker", "compose", "logs", "--no-color", f"--tail={LOG_LINES}", *exited)
+        return "its log ends with:\n" + self._project.compose("logs", "--no-color", f"--tail={LOG_LINES}", *exited)
+
+    def _execute(self, node: Node, *arguments: str) -> str:
+        container = self._container(node.handle)["Id"]
+        return run("docker", "exec", f"--env={LOCAL_NODE_VARIABLE}=*", container, PRODUCT, *arguments)
+
+    def _read_running(self, containers: Mapping[str, Container], node: Node | None = None) -> dict[str, Service]:
+        """Return the definitions of one node's containers, or of all nodes and the services that prepare them."""
+        if node is not None:
+            names = list(self._node_containers(containers, node))
+        else:
+            helpers = {name for each in self.nodes() for name in self._helpers(each)}
+            names = [name for name, each in containers.items() if NODE_LABEL in get_labels(each) or name in helpers]
+        return {name: self._project.read_definition(containers, name) for name in names}
+
+    def _node_containers(self, containers: Mapping[str, Container], node: Node) -> dict[str, Container]:
+        return {name: each for name, each in containers.items() if get_labels(each).get(NODE_LABEL) == node.handle}
 
     def _node_services(self, node: Node) -> list[str]:
-        return [name for name in self._services if self._node_of(name) == node.handle]
+        return [name for name, service in self._project.services.items() if _node_of(service) == node.handle]
 
-    def _node_of(self, service: str) -> str:
-        return str(self._services[service].get("labels", {}).get(NODE_LABEL, ""))
+    def _helpers(self, node: Node) -> list[str]:
+        """Return the services that run the node's image before it starts."""
+        services, dependencies = self._project.services, self._dependencies(node)
+        if any(_node_of(services[name]) for name in dependencies):
+            return []
+        return [name for name in dependencies if services[name].get("image") == services[node.handle]["image"]]
 
     def _dependencies(self, node: Node) -> list[str]:
         """Return the other services that the node's services need, directly or not."""
-        found = self._node_services(node)
+        services, found = self._project.services, self._node_services(node)
         own = len(found)
         for name in found:
-            needed = self._services[name].get("depends_on", ())
-            found += [other for other in needed if other in self._services and other not in found]
+            needed = cast("Service", services[name].get("depends_on") or {})
+            found += [other for other in needed if other in services and other not in found]
         return found[own:]
 
-    def _container(self, service: str) -> _Container:
-        ids = run("docker", "compose", "ps", "--all", "--quiet", service).split()
-        if len(ids) != 1:
-            raise CommandError(f"service {service} has {len(ids)} containers, expected one")
-        return _inspect(ids[0])
+    def _container(self, service: str) -> Container:
+        if (container := self._project.containers().get(service)) is None:
+            raise CommandError(f"service {service} has no container")
+        return container
+
+
+def _node_of(service: Service) -> str:
+    return str(cast("Service", service.get("labels") or {}).get(NODE_LABEL, ""))
 
 
 def _keep_image(image: str) -> None:
     """Give an image a tag of its own, so that it is not pruned."""
     run("docker", "tag", image, f"natsfleet-rollback:{image.rpartition(':')[2][:12]}")
-
-
-def _inspect(container: str) -> _Container:
-    [details] = json.loads(run("docker", "inspect", container))
-    config = details["Config"]
-    return _Container(container, details["Image"], config["Cmd"] or [], config["Env"], details["State"]["Status"])

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import shlex
 import subprocess
+import sys
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from services.shared.client.errors import CommandError
+from services.tools.upgrade.risks import Risk
 
 COMMAND_TIMEOUT_S: Final = 600.0
+LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"
+"""Makes `natsfleet admin` use a node's maintenance socket. Earlier releases ignore it, and use the client port."""
 
 
 class Node(NamedTuple):
@@ -19,9 +24,17 @@ class Node(NamedTuple):
     monitor_url: str
 
 
-class Deployment(Protocol):
+class DefinitionChanges(NamedTuple):
+    """How a node's definition differs from the one that it was started with. `lines` hold no secrets."""
+
+    lines: Sequence[str] = ()
+    risks: Sequence[Risk] = ()
+
+
+class Deployment(ABC):
     """Controls nodes. A build is an image ID, a virtual environment or an executable.
 
+    A definition is how the build is started: its variables, mounts and limits. Only compose can compare and restore that.
     Any method may raise CommandError.
     """
 
@@ -31,36 +44,79 @@ class Deployment(Protocol):
     An ordinary command then replaces at once all nodes that run another build, so a failed upgrade must be rolled back.
     """
 
+    @abstractmethod
     def resolve(self, node: Node, build: str) -> str:
         """Resolve a tag or symlink to an immutable build identifier."""
 
+    @abstractmethod
     def current_build(self, node: Node) -> str:
         """Return the node's running build, and check that the node can be replaced."""
 
+    @abstractmethod
     def check_url(self, node: Node) -> None:
         """Check that the monitoring URL of a running node is its own. Call `current_build` first."""
 
+    @abstractmethod
     def version(self, node: Node, build: str) -> str:
         """Return the output of the build's `natsfleet version --json`."""
 
-    def check_config(self, node: Node, build: str) -> None:
-        """Let the build check the node's configuration with `-t`, in the node's environment. This starts no server."""
+    @abstractmethod
+    def check_config(self, node: Node, build: str, flag: str) -> str:
+        """Let the build check the node's configuration with `-t` or `--summary`, and return its output."""
 
+    @abstractmethod
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin` on the node's host."""
+        """Run `natsfleet admin` beside the node."""
 
+    @abstractmethod
+    def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
+        """Run the build's `natsfleet secret` where it may write the node's secrets."""
+
+    def host(self, node: Node) -> str:
+        """Return the name of the node's host, which is empty for this one."""
+        return ""
+
+    def host_path(self, node: Node, path: str) -> str:
+        """Return where the host has a file that the node sees at `path`, or nothing if it is out of reach."""
+        return path
+
+    def run_python(self, node: Node, source: str) -> None:
+        """Run a program on the node's host."""
+        run(sys.executable, "-I", "-", stdin=source)
+
+    def compare_definition(self, node: Node) -> DefinitionChanges:
+        """Compare the node's running definition with the one that `start` would use."""
+        return DefinitionChanges()
+
+    def keep_definitions(self) -> bool:
+        """Keep the running definitions for a rollback. Return whether there was any need."""
+        return False
+
+    def use_previous_definitions(self, *, are_kept: bool) -> None:
+        """Aim at the definitions before the last change, which are the running ones unless they `are_kept`."""
+        return
+
+    def publish_definitions(self) -> None:
+        """Make the definitions that are aimed at those of `start`, and of the operator's own commands."""
+        return
+
+    @abstractmethod
     def stop(self, node: Node) -> None:
         """Start lame duck mode and wait for the node to exit. Do nothing if it is already stopped."""
 
+    @abstractmethod
     def start(self, node: Node, build: str) -> None:
         """Start a stopped node with this build."""
 
     def set_shared_build(self, node: Node, build: str) -> None:
         """Point the name that all nodes share at this build. Do nothing without `has_shared_build`."""
+        return
 
     def release(self, node: Node) -> None:
         """Drop what was kept in order to start the node again, now that it has caught up."""
+        return
 
+    @abstractmethod
     def exit_report(self, node: Node) -> str:
         """Return an empty string while the node is running, otherwise a pointer to its log."""
 

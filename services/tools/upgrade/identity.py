@@ -18,13 +18,14 @@ _WORD_DIGITS: Final = 8
 
 
 class Varz(TypedDict, total=False):
-    """The fields of `/varz` that identify a server and its monitoring port."""
+    """The fields of `/varz` that identify a server and its monitoring port, and whether clients need TLS."""
 
     server_id: str
     server_name: str
     http_port: int
     https_port: int
     http_base_path: str
+    tls_required: bool
 
 
 class Listener(NamedTuple):

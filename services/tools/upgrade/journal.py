@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.shared.files.atomic_write import write_atomically
+
+_ADDED_LATER: Final = (
+    *("targets", "restarts", "files", "has_definitions", "is_final"),
+    *("secret", "secret_step", "secret_directories"),
+)
+"""The fields that the state file of release 1.0.0 lacks."""
 
 
 class Keeper(TypedDict):
@@ -31,6 +37,14 @@ class Launch(TypedDict):
     keeper: NotRequired[Keeper]
 
 
+class KeptFile(TypedDict):
+    """A configuration file that the last change has replaced or, if it `is_new`, added."""
+
+    host: str
+    path: str
+    is_new: bool
+
+
 class Journal:
     """Upgrade progress, keyed by node handle."""
 
@@ -44,12 +58,25 @@ class Journal:
         self.resolved: dict[str, str] = {}
         """What `--to` named when the upgrade began. That may be the tag that the upgrade moves."""
         self.launches: dict[str, Launch] = {}
+        self.targets: dict[str, str] = {}
+        """The builds that the last change was heading for."""
+        self.restarts: list[str] = []
+        """The nodes that have yet to restart, although nothing about them may differ."""
+        self.files: list[KeptFile] = []
+        self.has_definitions = False
+        """Whether the deployment keeps definitions to roll back to."""
+        self.is_final = False
+        """Whether a node's store rules out a rollback."""
+        self.secret = self.secret_step = ""
+        """The secret that the last change was about, if any, and how far that has come."""
+        self.secret_directories: dict[str, str] = {}
         if path.exists():
             try:
                 saved = json.loads(path.read_bytes())
                 self.previous, self.replacing = saved["previous"], saved["replacing"]
                 self.is_finished, self.launches = saved["is_finished"], saved["launches"]
-                self.resolved = saved.get("resolved", {})
+                for name in ("resolved", *_ADDED_LATER):
+                    setattr(self, name, saved.get(name, getattr(self, name)))
             except (ValueError, KeyError, TypeError) as error:
                 raise CommandError(f"{path} is not the state file of a rolling upgrade: {error}") from None
 
@@ -62,5 +89,5 @@ class Journal:
             "is_finished": self.is_finished,
             "resolved": {} if self.is_finished else self.resolved,
             "launches": {} if self.is_finished else launches,
-        }
+        } | {name: getattr(self, name) for name in _ADDED_LATER}
         write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

@@ -16,7 +16,14 @@ from typing import Final
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
 from services.tools.probe import probe
-from services.tools.upgrade.deployment import COMMAND_TIMEOUT_S, Node, names_config, run
+from services.tools.upgrade.deployment import (
+    COMMAND_TIMEOUT_S,
+    LOCAL_NODE_VARIABLE,
+    Deployment,
+    Node,
+    names_config,
+    run,
+)
 from services.tools.upgrade.identity import check_owner, parse_listeners
 from services.tools.upgrade.journal import Keeper, Launch
 
@@ -26,7 +33,7 @@ KEEPER_S: Final = 7 * 24 * 3600
 _STARTED_FIELD: Final = 19
 
 
-class Processes:
+class Processes(Deployment):
     """A `Deployment` whose handles are pid files.
 
     `save` persists `launches`, so a later run can start a stopped node. Meanwhile an idle process keeps the node's
@@ -70,16 +77,22 @@ class Processes:
         """Query the executable's version."""
         return run(build, "version", "--json")
 
-    def check_config(self, node: Node, build: str) -> None:
-        """Run the executable with the node's arguments and `-t`."""
+    def check_config(self, node: Node, build: str, flag: str) -> str:
+        """Run the executable with the node's arguments and the flag."""
         launch = self._launch(node)
-        if names_config(launch["arguments"]):
-            run(build, *launch["arguments"], "-t", environment=launch["environment"], directory=launch["directory"])
+        if not names_config(launch["arguments"]):
+            return ""
+        return run(build, *launch["arguments"], flag, environment=launch["environment"], directory=launch["directory"])
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin` with this shell's NATS variables, falling back to the node's."""
+        """Run `natsfleet admin`. An earlier release takes this shell's NATS variables, falling back to the node's."""
         launch = self._launch(node)
-        return run(launch["build"], "admin", *arguments, environment=launch["environment"] | dict(os.environ))
+        environment = launch["environment"] | dict(os.environ) | {LOCAL_NODE_VARIABLE: str(_read_pid(node))}
+        return run(launch["build"], "admin", *arguments, environment=environment)
+
+    def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
+        """Run `natsfleet secret`."""
+        return run(build, "secret", *arguments, stdin=stdin)
 
     def stop(self, node: Node) -> None:
         """Send SIGUSR2 and wait for the process to exit."""
@@ -111,9 +124,6 @@ class Processes:
                 stderr=log,
                 start_new_session=True,
             )
-
-    def set_shared_build(self, node: Node, build: str) -> None:
-        """Each process has its own build."""
 
     def release(self, node: Node) -> None:
         """End the process that has kept the node's environment."""

@@ -1,31 +1,21 @@
-"""Replaces nodes one at a time. An upgrade, a resumed upgrade and a rollback differ only in their target builds."""
+"""Brings one node at a time up to date. An upgrade, a change of settings and a rollback differ only in their targets."""
 
 from __future__ import annotations
 
-import json
-import re
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, TypedDict
 
 from services.shared.client.errors import CommandError
 from services.tools.command import progress
 from services.tools.probe import probe
-from services.tools.upgrade.checks import (
-    BuildInfo,
-    Tolerances,
-    Verdict,
-    check_build_compatible,
-    check_can_stop,
-    parse_verdict,
-)
+from services.tools.upgrade.checks import Tolerances, check_can_stop
+from services.tools.upgrade.cluster import Admin, NoAccessError, fetch_verdict, find_health_problem, wait
 from services.tools.upgrade.deployment import Deployment, Node
-from services.tools.upgrade.identity import fetch_varz
 from services.tools.upgrade.journal import Journal
+from services.tools.upgrade.kept_files import KeptFiles
+from services.tools.upgrade.plan import BuildError, Planner, Step
 
-POLL_S: Final = 0.25
-PROGRESS_S: Final = 5.0
 PREFLIGHT_S: Final = 5.0
 """Long enough for an election.
 
@@ -34,17 +24,17 @@ If the cluster stays unhealthy for longer, the rollout fails before changing any
 
 
 class Outcome(TypedDict):
-    """The output of `--json`: the new build of each node that was replaced, or would be in a dry run."""
+    """The output of `--json`: the new build of each node that was replaced, and the nodes that were reloaded.
+
+    A dry run reports what it would do.
+    """
 
     replaced: dict[str, str]
-
-
-class _BuildError(CommandError):
-    """The new build cannot run a node."""
+    reloaded: list[str]
 
 
 class Rollout:
-    """Drives an upgrade or rollback. `timeout_s` bounds each wait for the cluster."""
+    """Drives a change or its rollback. `timeout_s` bounds each wait for the cluster."""
 
     def __init__(
         self,
@@ -58,67 +48,113 @@ class Rollout:
         if journal.replacing not in ("", *(node.handle for node in nodes)):
             raise CommandError(f"the last run stopped at {journal.replacing}, which is not among the nodes")
         self._deployment = deployment
-        self._nodes = sorted(nodes, key=lambda node: node.handle != journal.replacing)
+        self.nodes = sorted(nodes, key=lambda node: node.handle != journal.replacing)
         self._journal = journal
         self._tolerances = tolerances
         self._timeout_s = timeout_s
+        self.planner = Planner(deployment, nodes, tolerances)
+        self._admin = Admin(deployment, nodes)
+        self._files = KeptFiles(deployment, nodes, journal)
 
-    def upgrade(self, build: str, *, dry_run: bool) -> Outcome:
-        """Upgrade all nodes to `build`."""
-        current = self._preflight()
-        targets = {node: self._deployment.resolve(node, build) for node in self._nodes}
-        journal, first = self._journal, self._nodes[0]
-        if self._deployment.has_shared_build:
-            # If `--to` is the shared tag, an interrupted run has moved it back to the old build.
-            if build in journal.resolved and targets[first] == journal.previous.get(first.handle):
-                targets = dict.fromkeys(self._nodes, journal.resolved[build])
-            journal.resolved = {build: targets[first]}
-        if journal.is_finished and targets != current:
-            journal.previous = {node.handle: old_build for node, old_build in current.items()}
+    def change(self, build: str | None, *, restarts: bool, dry_run: bool) -> Outcome:
+        """Give all nodes their current definition and settings, and `build` unless that is None."""
+        journal, current = self._journal, self.preflight()
+        if journal.secret_step not in ("", "done", "retired"):
+            raise CommandError(
+                f"the replacement of the {journal.secret} secret is unfinished; resume it or roll it back"
+            )
+        targets = self.running_builds(current) if build is None else self._resolve(build)
+        is_new = journal.is_finished
+        if is_new or not journal.restarts:
+            journal.restarts = [node.handle for node in self.nodes if restarts]
         try:
-            return self._roll(current, targets, dry_run=dry_run)
-        except _BuildError as error:
+            steps = self.plan(current, targets, needs_settings=build is None)
+            if steps and not dry_run:
+                self._record(current, steps, is_new=is_new)
+            return self.execute(steps, targets, dry_run=dry_run)
+        except BuildError as error:
             if dry_run or not self._deployment.has_shared_build:
                 raise
             raise CommandError(f"{error}\n{self._undo()}") from None
 
+    def running_builds(self, current: Mapping[Node, str]) -> dict[Node, str]:
+        """Return the targets of a change that names no build: what runs, or what an interrupted change was heading for."""
+        heading_for = {} if self._journal.is_finished else self._journal.previous | self._journal.targets
+        return {node: heading_for.get(node.handle) or current[node] for node in self.nodes}
+
+    def _resolve(self, build: str) -> dict[Node, str]:
+        targets = {node: self._deployment.resolve(node, build) for node in self.nodes}
+        journal, first = self._journal, self.nodes[0]
+        if self._deployment.has_shared_build:
+            # If `--to` is the shared tag, an interrupted run has moved it back to the old build.
+            if build in journal.resolved and targets[first] == journal.previous.get(first.handle):
+                targets = dict.fromkeys(self.nodes, journal.resolved[build])
+            journal.resolved = {build: targets[first]}
+        return targets
+
+    def _record(self, current: Mapping[Node, str], steps: Sequence[Step], *, is_new: bool) -> None:
+        """Keep all that a rollback needs."""
+        journal = self._journal
+        self._files.keep({step.node: step.files for step in steps}, is_new_change=is_new)
+        if is_new:
+            journal.previous = {node.handle: build for node, build in current.items()}
+            journal.has_definitions = self._deployment.keep_definitions()
+            journal.is_final, journal.secret, journal.secret_step = False, "", ""
+        journal.save()
+
     def _undo(self) -> str:
-        """Take a failed build off all nodes and off the name that they share. Return how that ended."""
+        """Take a failed change off all nodes, and off the name that they share. Return how that ended."""
         try:
             if self._journal.is_finished:
-                for node in self._nodes:
+                self._deployment.use_previous_definitions(are_kept=False)
+                self._deployment.publish_definitions()
+                for node in self.nodes:
                     self._deployment.set_shared_build(node, self._deployment.current_build(node))
-                return "No node was touched."
-            progress("The build has failed; rolling back")
-            self._nodes.sort(key=lambda node: node.handle != self._journal.replacing)
+                return (
+                    "No node was touched. A node that restarts reads the files as they are, so correct any mistake now."
+                )
+            progress("The change has failed; rolling back")
+            self.nodes.sort(key=lambda node: node.handle != self._journal.replacing)
             self.roll_back(dry_run=False)
         except CommandError as error:
-            return f"Undoing the upgrade has failed too: {error}"
+            return f"Undoing the change has failed too: {error}"
         return "All nodes run their previous build again."
 
     def roll_back(self, *, dry_run: bool) -> Outcome:
-        """Return each node to the build that it ran before the last upgrade."""
-        previous = self._journal.previous
-        if unknown := [node.handle for node in self._nodes if node.handle not in previous]:
+        """Return each node to the build, the definition and the settings that it had before the last change."""
+        journal = self._journal
+        if unknown := [node.handle for node in self.nodes if node.handle not in journal.previous]:
             raise CommandError(f"the state file has no earlier build of {', '.join(unknown)}; name one with --to")
-        return self._roll(self._preflight(), {node: previous[node.handle] for node in self._nodes}, dry_run=dry_run)
+        if journal.is_final:
+            raise CommandError("the last change gave a store a new encryption key, which the earlier settings lack")
+        current, targets = self.preflight(), {node: journal.previous[node.handle] for node in self.nodes}
+        for node in self.nodes:
+            self.planner.check_build(node, targets[node])
+        self._deployment.use_previous_definitions(are_kept=journal.has_definitions)
+        if dry_run and journal.files:
+            self._files.restore(dry_run=True)
+            progress("Dry run: the nodes can be checked only once those files are restored.")
+            return Outcome(replaced={}, reloaded=[])
+        self._files.restore(dry_run=dry_run)
+        journal.restarts = []
+        return self.execute(self.plan(current, targets, is_rollback=True), targets, dry_run=dry_run)
 
     def finalize(self, *, dry_run: bool) -> Outcome:
         """Allow the cluster to write its newest store format."""
         if not self._journal.is_finished:
             raise CommandError("finish or roll back the upgrade before finalizing")
-        self._preflight()
-        self._check_admin(self._nodes[0])
-        progress("Would finalize the stored format" if dry_run else self._admin(self._nodes[0], "finalize"))
-        return Outcome(replaced={})
+        self.preflight()
+        self._admin.find_access(self.nodes[0])
+        progress("Would finalize the stored format" if dry_run else self._admin.run(self.nodes[0], "finalize"))
+        return Outcome(replaced={}, reloaded=[])
 
-    def _preflight(self) -> dict[Node, str]:
+    def preflight(self) -> dict[Node, str]:
         """Check health and return each node's build, skipping a node whose replacement was interrupted."""
-        nodes, current = [node for node in self._nodes if node.handle != self._journal.replacing], {}
+        nodes, current = [node for node in self.nodes if node.handle != self._journal.replacing], {}
         # Skip the health checks when resuming: with one node down, an R2 stream makes the others unhealthy too.
         for node in () if self._journal.replacing else nodes:
             try:
-                self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
+                wait(f"{node.handle} is not healthy", partial(find_health_problem, node), PREFLIGHT_S)
             except CommandError as error:
                 raise CommandError(
                     f"{error}\nNothing was changed. If an interrupted run has stopped a node, name its state file with "
@@ -129,133 +165,168 @@ class Rollout:
             self._deployment.check_url(node)
         return current
 
-    def _check_admin(self, node: Node) -> None:
-        """Check the system user, and that it reaches this node instead of a namesake in another cluster."""
-        found = re.search(r"server ID is (\w+)", self._admin(node, "check"))  # release 0.2.0 prints no ID
-        if found and found[1] != fetch_varz(node)["server_id"]:
-            raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
+    def plan(
+        self,
+        current: Mapping[Node, str],
+        targets: Mapping[Node, str],
+        *,
+        needs_settings: bool = False,
+        is_rollback: bool = False,
+    ) -> list[Step]:
+        """Show and check the steps to the targets. `needs_settings` demands nodes that can compare their settings."""
+        planner, restarts = self.planner, self._journal.restarts
+        steps = [
+            planner.compare(node, current.get(node), targets[node], must_restart=node.handle in restarts)
+            for node in self.nodes
+        ]
+        # A wrong shell is named as such, before it makes the configuration look invalid.
+        self._refuse_risks(steps, is_rollback=is_rollback)
+        for step in steps:
+            if step.is_restart:
+                planner.check_build(step.node, step.build)
+            elif needs_settings and planner.fetch_changes(step.node, step.build) is None:
+                raise CommandError(
+                    f"{step.node.handle} runs release 1.0.0 or an earlier one, which cannot tell whether its settings "
+                    "have changed; upgrade it, or add --restart"
+                )
+        steps = [planner.add_settings(step, current.get(step.node)) for step in steps]
+        self._refuse_risks(steps, is_rollback=is_rollback)
+        steps = [step for step in steps if step.reasons]
+        for step in steps:
+            _show(step)
+            if step.is_restart:
+                self.check_restart(step.node)
+        return steps
 
-    def _roll(self, current: Mapping[Node, str], targets: Mapping[Node, str], *, dry_run: bool) -> Outcome:
-        pending = [node for node in self._nodes if current.get(node) != targets[node]]
-        for node in pending:
-            version = self._check_build(node, targets[node])
-            progress(f"{node.handle}: {current.get(node, 'interrupted')} -> {targets[node]} ({version})")
-            if not self._journal.replacing:
-                self._wait_until_safe(node, PREFLIGHT_S)
-                self._check_admin(node)
-            for stream in _fetch_verdict(node)["would_pause"]:
-                progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
-        outcome = Outcome(replaced={node.handle: targets[node] for node in pending})
-        if dry_run:
-            progress(f"Dry run: {len(pending)} node(s) would be replaced.")
-            return outcome
-        for number, node in enumerate(pending, 1):
-            progress(f"[{number}/{len(pending)}] {node.handle}")
+    def _refuse_risks(self, steps: Sequence[Step], *, is_rollback: bool) -> None:
+        refused: dict[str, str] = {}
+        for step in () if is_rollback else steps:
+            for risk in step.risks:
+                if risk.name not in self._tolerances.changes:
+                    refused.setdefault(risk.name, f"  {step.node.handle}: {risk.text}")
+        if refused:
+            for step in steps:
+                _show(step)
+            causes, flags = "\n".join(refused.values()), " ".join(f"--allow-change {name}" for name in refused)
+            raise CommandError(f"refusing a change that may be an accident:\n{causes}\nIf you mean it, add {flags}")
+
+    def check_restart(self, node: Node) -> None:
+        """Check that the node could stop now, and say what its restart would pause."""
+        if not self._journal.replacing:
+            self._wait_until_safe(node, PREFLIGHT_S)
             try:
-                self._replace(node, targets[node])
+                self._admin.find_access(node)
+            except NoAccessError:
+                progress("  `natsfleet admin` cannot log in, so lame duck mode alone will move this node's leaders")
+        for stream in fetch_verdict(node)["would_pause"]:
+            progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
+
+    def execute(self, steps: Sequence[Step], targets: Mapping[Node, str], *, dry_run: bool) -> Outcome:
+        """Take the steps of a plan."""
+        replaced = {step.node.handle: step.build for step in steps if step.is_restart}
+        outcome = Outcome(replaced=replaced, reloaded=[step.node.handle for step in steps if not step.is_restart])
+        reloads = len(outcome["reloaded"])
+        if dry_run:
+            progress(
+                f"Dry run: {len(replaced)} node(s) would be replaced{f', and {reloads} reloaded' * bool(reloads)}."
+            )
+            return outcome
+        self._journal.targets = {node.handle: build for node, build in targets.items()}
+        self._deployment.publish_definitions()
+        for number, step in enumerate(steps, 1):
+            progress(f"[{number}/{len(steps)}] {step.node.handle}")
+            try:
+                (self._replace if step.is_restart else self._reload)(step)
             except CommandError as error:
                 is_shared = self._deployment.has_shared_build
-                if is_shared and isinstance(error, _BuildError):
+                if is_shared and isinstance(error, BuildError):
                     raise
                 advice = " Do that before `docker compose up`, which replaces several nodes at once." * is_shared
                 raise CommandError(
                     f"{error}\nNo further node was touched. Run again to resume, or use --rollback.{advice}"
                 ) from None
-        for node in self._nodes:
+        for node in self.nodes:
             self._deployment.set_shared_build(node, targets[node])
-        for node in self._nodes:
-            progress(f"Rebalancing {node.handle}: {self._admin(node, 'balance')}")
+        if replaced or (not steps and not self._journal.is_finished):
+            self._rebalance()
         self._journal.is_finished = True
         self._journal.save()
-        progress(f"Done: replaced {len(pending)} node(s).")
+        progress(f"Done: replaced {len(replaced)} node(s){f', and reloaded {reloads}' * bool(reloads)}.")
         return outcome
 
-    def _check_build(self, node: Node, build: str) -> str:
+    def _rebalance(self) -> None:
         try:
-            info: BuildInfo = json.loads(self._deployment.version(node, build))
-        except CommandError as error:
-            raise _BuildError(str(error)) from None
-        except ValueError:
-            raise _BuildError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
-        for other in self._nodes:
-            if reason := check_build_compatible(info, _fetch_verdict(other)):
-                raise _BuildError(f"refusing {build}: {reason}")
-        try:
-            if not self._tolerances.unchecked_config:
-                self._deployment.check_config(node, build)
-        except CommandError as error:
-            raise _BuildError(
-                f"{build} did not start, or rejects the configuration of {node.handle}: {error}"
-            ) from None
-        return f"version {info['version']}"
+            for node in self.nodes:
+                progress(f"Rebalancing {node.handle}: {self._admin.run(node, 'balance')}")
+        except NoAccessError as error:
+            progress(f"The leaders stay where they are, because `natsfleet admin` cannot log in: {error}")
 
-    def _replace(self, node: Node, build: str) -> None:
-        journal = self._journal
-        if journal.replacing != node.handle or not _health_problem(node):
+    def _reload(self, step: Step) -> None:
+        self._journal.is_finished = False
+        self._journal.save()
+        try:
+            progress(f"  {self._deployment.admin(step.node, ['reload'])}")
+        except CommandError as error:
+            raise BuildError(str(error)) from None
+        wait("the cluster is not healthy after the reload", self._find_health_problem, self._timeout_s)
+
+    def _replace(self, step: Step) -> None:
+        journal, node = self._journal, step.node
+        if journal.replacing != node.handle or not find_health_problem(node):
             self._wait_until_safe(node, self._timeout_s)
-            progress(f"  safe to stop; {self._admin(node, 'drain')}")
+            try:
+                progress(f"  safe to stop; {self._admin.run(node, 'drain')}")
+            except NoAccessError:
+                progress("  safe to stop")
         self._wait_until_safe(node, self._timeout_s)
         journal.replacing, journal.is_finished = node.handle, False
         journal.save()
         progress("  lame duck mode")
         self._deployment.stop(node)
+        self._admin.on_replaced(node)
         if probe(f"{node.monitor_url}/healthz?js-enabled-only=true").status == 200:
-            self._start(node, build)
+            self._start(node, step.build)
             raise CommandError(
                 f"{node.monitor_url} responded while {node.handle} was stopped, so it is another node's URL"
             )
         progress("  starting")
-        self._start(node, build)
+        self._start(node, step.build)
 
         def problem() -> str:
             if report := self._deployment.exit_report(node):
-                raise _BuildError(f"{node.handle} did not start: {report}")
-            return next(filter(None, map(_health_problem, [node, *self._nodes])), "")
+                raise BuildError(f"{node.handle} did not start: {report}")
+            return find_health_problem(node) or self._find_health_problem()
 
-        self._wait("the cluster has not caught up", problem, self._timeout_s)
-        journal.replacing = ""
+        wait("the cluster has not caught up", problem, self._timeout_s)
+        journal.replacing, journal.is_final = "", journal.is_final or step.is_final
+        journal.restarts = [handle for handle in journal.restarts if handle != node.handle]
         journal.save()
         self._deployment.release(node)
         progress("  caught up")
+
+    def _find_health_problem(self) -> str:
+        return next(filter(None, map(find_health_problem, self.nodes)), "")
 
     def _start(self, node: Node, build: str) -> None:
         try:
             self._deployment.start(node, build)
         except CommandError as error:
-            raise _BuildError(str(error)) from None
+            raise BuildError(str(error)) from None
         finally:
-            self._deployment.set_shared_build(node, self._journal.previous.get(node.handle, build))
+            if not self._journal.secret:  # the replacement of a secret leaves the earlier builds alone
+                self._deployment.set_shared_build(node, self._journal.previous.get(node.handle, build))
 
     def _wait_until_safe(self, node: Node, timeout_s: float) -> None:
         def find_blocker() -> str:
-            verdict = _fetch_verdict(node)
+            verdict = fetch_verdict(node)
             is_down_already = node.handle == self._journal.replacing and verdict["error"]
             return "" if is_down_already else check_can_stop(verdict, self._tolerances)
 
-        self._wait(f"{node.handle} is not safe to stop", find_blocker, timeout_s)
-
-    def _wait(self, label: str, problem: Callable[[], str], timeout_s: float) -> None:
-        start_s = reported_s = time.monotonic()
-        while reason := problem():
-            now_s = time.monotonic()
-            if now_s - start_s >= timeout_s:
-                raise CommandError(f"{label}: {reason}")
-            if now_s - reported_s >= PROGRESS_S:
-                reported_s = now_s
-                progress(f"  waiting, {label}: {reason}")
-            time.sleep(POLL_S)
-
-    def _admin(self, node: Node, action: str) -> str:
-        verdict = _fetch_verdict(node)
-        if verdict["error"]:
-            raise CommandError(f"{node.handle}: {verdict['error']}")
-        return self._deployment.admin(node, [action, "--", verdict["server"]])
+        wait(f"{node.handle} is not safe to stop", find_blocker, timeout_s)
 
 
-def _fetch_verdict(node: Node) -> Verdict:
-    return parse_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
-
-
-def _health_problem(node: Node) -> str:
-    response = probe(f"{node.monitor_url}/healthz")
-    return "" if response.status == 200 else response.text or f"status {response.status}"
+def _show(step: Step) -> None:
+    for reason in step.reasons:
+        progress(f"{step.node.handle}: {reason}")
+    if step.is_final:
+        progress("  its store gets a new encryption key, so there is no rollback once it has restarted")

@@ -11,7 +11,7 @@ from typing import Final
 
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.upgrade.deployment import Node, names_config, run
+from services.tools.upgrade.deployment import LOCAL_NODE_VARIABLE, Deployment, Node, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners
 
 _RUN_AS_PROCESS: Final = """
@@ -33,7 +33,7 @@ os.execve(command[0], command, environment)
 """Runs a command like a given process. It runs on the node's host, so the environment's secrets stay there."""
 
 
-class Systemd:
+class Systemd(Deployment):
     """A `Deployment` with handles of the form `[SSH_HOST:]UNIT`.
 
     A unit runs the virtual environment that `link` points to.
@@ -50,7 +50,7 @@ class Systemd:
 
         Roles import modules lazily, so a link must not change under a running node.
         """
-        if len({f"{node.handle.rpartition(':')[0]}:{self._link(node)}" for node in nodes}) < len(nodes):
+        if len({f"{self.host(node)}:{self._link(node)}" for node in nodes}) < len(nodes):
             raise CommandError("units on the same host need separate links; include {unit} in --link")
 
     def resolve(self, node: Node, build: str) -> str:
@@ -80,36 +80,41 @@ class Systemd:
         """Query the build's version on the node's host."""
         return self._run(node, f"{build}/bin/natsfleet", "version", "--json")
 
-    def check_config(self, node: Node, build: str) -> None:
-        """Run the build with `-t` and the arguments, environment, directory and user of the unit's main process."""
+    def check_config(self, node: Node, build: str, flag: str) -> str:
+        """Run the build with the flag and the arguments, environment, directory and user of the unit's main process."""
         if (pid := self._show(node, "MainPID")) == "0":
-            return  # an interrupted run has stopped it, after this check
+            return ""  # an interrupted run has stopped it, after this check
         argv = self._run(node, "cat", f"/proc/{pid}/cmdline").rstrip("\0").split("\0")
         programs = [index for index, word in enumerate(argv) if os.path.basename(word) in (PRODUCT, SERVER_PROGRAM)]
         if not programs:
             raise CommandError(f"the main process of {node.handle} is not {PRODUCT}")
         arguments = ["server"] * argv[programs[0]].endswith(SERVER_PROGRAM) + argv[programs[0] + 1 :]
-        if names_config(arguments):
-            self._run(
-                node,
-                f"{build}/bin/python",
-                "-I",
-                "-",
-                pid,
-                f"{build}/bin/natsfleet",
-                *arguments,
-                "-t",
-                stdin=_RUN_AS_PROCESS,
-            )
+        if not names_config(arguments):
+            return ""
+        command = (f"{build}/bin/natsfleet", *arguments, flag)
+        return self._run(node, f"{build}/bin/python", "-I", "-", pid, *command, stdin=_RUN_AS_PROCESS)
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Run `natsfleet admin` with this shell's NATS variables. File paths in them refer to the node's host."""
-        names = (name for name in os.environ if re.fullmatch(r"NATS_\w+", name, re.ASCII))
+        """Run `natsfleet admin`. An earlier release takes this shell's NATS variables, whose paths are the host's."""
+        variables = {name: value for name, value in os.environ.items() if re.fullmatch(r"NATS_\w+", name, re.ASCII)}
+        variables[LOCAL_NODE_VARIABLE] = self._show(node, "MainPID")
         # Use stdin, since NATS_URL may hold a password and arguments are visible to other users.
-        script = "".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names)
+        script = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
         return self._run(
             node, "sh", stdin=script + shlex.join([f"{self._link(node)}/bin/natsfleet", "admin", *arguments])
         )
+
+    def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
+        """Run `natsfleet secret` on the node's host."""
+        return self._run(node, f"{build}/bin/natsfleet", "secret", *arguments, stdin=stdin)
+
+    def host(self, node: Node) -> str:
+        """Return the SSH host."""
+        return node.handle.rpartition(":")[0]
+
+    def run_python(self, node: Node, source: str) -> None:
+        """Use the interpreter of the node's build."""
+        self._run(node, f"{self._link(node)}/bin/python", "-I", "-", stdin=source)
 
     def stop(self, node: Node) -> None:
         """Stop the unit. Its KillSignal starts lame duck mode."""
@@ -122,12 +127,6 @@ class Systemd:
             self._run(node, "systemctl", "reset-failed", _unit(node))
         self._run(node, "systemctl", "start", _unit(node))
 
-    def set_shared_build(self, node: Node, build: str) -> None:
-        """Each unit has its own link."""
-
-    def release(self, node: Node) -> None:
-        """The unit has all that a start needs."""
-
     def exit_report(self, node: Node) -> str:
         """Report an inactive unit, including one that is waiting to restart."""
         return "" if self._show(node, "ActiveState") == "active" else f"see `journalctl --unit {_unit(node)}`"
@@ -139,7 +138,7 @@ class Systemd:
         return self._run(node, "systemctl", "show", "--value", f"--property={name}", _unit(node))
 
     def _run(self, node: Node, *command: str, stdin: str = "") -> str:
-        host, argv = node.handle.rpartition(":")[0], [*self._sudo, *command]
+        host, argv = self.host(node), [*self._sudo, *command]
         return run(*(["ssh", "-o", "BatchMode=yes", "--", host, shlex.join(argv)] if host else argv), stdin=stdin)
 
 

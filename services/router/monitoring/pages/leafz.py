@@ -17,6 +17,7 @@ class LeafzOptions(RequestOptions, frozen=True, kw_only=True):
 
     subscriptions: bool = False
     account: str = ""
+    auth: bool = False
 
 
 class LeafInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -36,6 +37,7 @@ class LeafInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     subscriptions_list: list[str] | None = None
     compression: str
     rate_limit: RateLimitInfo | None = None
+    authorized_user: str = ""
 
 
 class Leafz(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -46,7 +48,13 @@ class Leafz(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def describe_leaf(
-    peer: LeafPeer, view: ConnectionView, *, mode: str | None, subjects: list[str] | None, engine_ns: int
+    peer: LeafPeer,
+    view: ConnectionView,
+    *,
+    mode: str | None,
+    subjects: list[str] | None,
+    engine_ns: int,
+    with_user: bool,
 ) -> LeafInfo:
     """Render a connection. `mode` is its compression in the engine, and `subjects` are its subscriptions, if requested."""
     return LeafInfo(
@@ -63,4 +71,5 @@ def describe_leaf(
         subscriptions_list=subjects,
         compression=mode or peer.compression,
         rate_limit=describe_rate_limit(view.rate, engine_ns=engine_ns),
+        authorized_user=peer.user if with_user else "",
     )

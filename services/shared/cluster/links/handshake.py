@@ -13,12 +13,13 @@ _Outcome = TypeVar("_Outcome")
 
 
 class Credentials(Struct, frozen=True, kw_only=True):
-    """A username and password; empty if unset."""
+    """A username and password; empty if unset. A listener also accepts `alternate_password`."""
 
     user: str = ""
     password: str = ""
+    alternate_password: str = ""
 
-    __repr__ = repr_without("password")
+    __repr__ = repr_without("password", "alternate_password")
 
 
 class HasCredentials(Protocol):
@@ -91,6 +92,12 @@ def check_credentials(expected: Credentials, connect: HasCredentials) -> bool | 
     from services.shared.identity.passwords import is_bcrypt, matches_plain
 
     user = matches_plain(stored=expected.user, provided=connect.user)
+    if (
+        user
+        and expected.alternate_password
+        and matches_plain(stored=expected.alternate_password, provided=connect.password)
+    ):
+        return True
     if user and is_bcrypt(expected.password):
         return CheckPassword(hash=expected.password, password=connect.password)
     return matches_plain(stored=expected.password, provided=connect.password) and user

@@ -39,7 +39,11 @@ def diff_routes(*, old: ClusterOptions, new: ClusterOptions, peers: Iterable[Pee
         for peer in peers:
             if needs_reconnect(peer.compression, new.compression.mode):
                 dropped.setdefault(peer.cid, CloseReason.CLIENT_CLOSED)
-    credentials_changed = (old.user, old.password) != (new.user, new.password)
+    credentials_changed = (old.user, old.password, old.alternate_password) != (
+        new.user,
+        new.password,
+        new.alternate_password,
+    )
     return RouteChanges(
         drops=tuple(Drop(cid=cid, reason=reason) for cid, reason in dropped.items()),
         recheck=tuple(

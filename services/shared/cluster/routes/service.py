@@ -147,7 +147,8 @@ class RouteService:
         self._update_advertised()
 
     def _credentials(self) -> Credentials:
-        return Credentials(user=self._settings.options.user, password=self._settings.options.password)
+        options = self._settings.options
+        return Credentials(user=options.user, password=options.password, alternate_password=options.alternate_password)
 
     async def _reauthenticate(self, peer: Peer) -> None:
         """Close an inbound route if its credentials are no longer valid."""

@@ -37,6 +37,8 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     no_advertise: bool = False
     user: str = ""
     password: str = ""
+    alternate_password: str = ""
+    """Is accepted too, so that the password can be replaced on one node at a time."""
     auth_timeout_ns: int | None = None
     routes: tuple[str, ...] = ()
     connect_retries: int = 0
@@ -52,4 +54,4 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     permissions: Permissions | None = None
     """`publish` restricts imports from other servers; `subscribe` restricts exports to them."""
 
-    __repr__ = repr_without("password", "routes")
+    __repr__ = repr_without("password", "alternate_password", "routes")

@@ -86,6 +86,14 @@ def _authorization(entry: Entry) -> Fields:
     return read_block(block, _AUTHORIZATION_RULES, entry.context)
 
 
+def _alternate_password(entry: Entry) -> str:
+    from services.shared.identity.passwords import is_bcrypt
+
+    if is_bcrypt(password := string(entry)):
+        raise entry.error("alternate_password cannot be a bcrypt hash")
+    return password
+
+
 def _permissions(entry: Entry) -> Permissions:
     from services.shared.config.schema.permissions import parse_permissions
 
@@ -164,6 +172,7 @@ _RULES: Final = table(
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
+    ("alternate_password", "alternate_password", _alternate_password),
     ("timeout", "auth_timeout_ns", _timeout),
     ("permissions", "permissions", _permissions),
 )

@@ -17,7 +17,7 @@ from services.shared.config.syntax.repeats import is_same_data
 from services.shared.wire.quote import quote
 
 # Accounts come first, because the other blocks refer to them.
-_CUMULATIVE_BLOCKS: Final = (
+CUMULATIVE_BLOCKS: Final = (
     ("accounts",),
     ("jetstream",),
     ("cluster",),
@@ -45,7 +45,7 @@ class _Definition(NamedTuple):
 def merge_blocks(config: ConfigMap, *, left_out: Mapping[str, str]) -> MergedConfig:
     """Merge repeated blocks without modifying `config`. `left_out` gives the reason for each merge to leave out."""
     merged = MergedConfig(dict(config), [], [])
-    for names in _CUMULATIVE_BLOCKS:
+    for names in CUMULATIVE_BLOCKS:
         _merge_spellings(merged, names, reason=left_out.get(names[0], ""))
     _merge_fleet(merged, left_out)
     return merged

@@ -34,7 +34,8 @@ _JSON_ESCAPE = re.compile(r"\\(?:u[0-9a-fA-F]{4}|/)")
 _NEVER_NULL: Final = frozenset(
     " ".join(
         (
-            "user username password pass token client_token jwt_cookie user_cookie pass_cookie token_cookie",
+            "user username password pass alternate_password token client_token",
+            "jwt_cookie user_cookie pass_cookie token_cookie",
             "publish pub import subscribe sub export allow resolver_pinned_accounts account local ca_file",
             "allowed_origins allowed_origin allow_origins allow_origin origins origin",
             "store_dir storedir store data_dir name domain js_domain",
@@ -42,7 +43,7 @@ _NEVER_NULL: Final = frozenset(
         )
     ).split()
 )
-_LOGIN_SECRETS: Final = frozenset(("password", "pass", "token", "client_token"))
+_LOGIN_SECRETS: Final = frozenset(("password", "pass", "alternate_password", "token", "client_token"))
 
 
 class Date:

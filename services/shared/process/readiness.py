@@ -46,6 +46,8 @@ class ReadinessRecord(Struct, frozen=True, kw_only=True):
     problem: str = ""
     monitor_url: str = ""
     """In the supervisor's record, where a program on this host reaches the monitoring port."""
+    pid_namespace: int = 0
+    """The namespace in which `pid` is valid, or 0 if that is not known."""
 
 
 def create_temp_run_dir(temp_dir: str, *, pid: int, prefix: str = _TEMPORARY_PREFIX) -> tuple[str, int]:
@@ -109,7 +111,7 @@ class RunDir:
     will be refused, thus cannot replace or remove it.
     """
 
-    __slots__ = ("_lock", "_temporary", "_written", "path")
+    __slots__ = ("_lock", "_secrets", "_temporary", "_written", "path")
 
     def __init__(self, path: str, lock: int | None = None) -> None:
         self.path = path
@@ -117,9 +119,10 @@ class RunDir:
         self._temporary = path
         self._written: dict[str, int] = {}
         """The locked descriptor of each record, by role."""
+        self._secrets: dict[str, int] = {}
         os.makedirs(path, mode=0o755, exist_ok=True)
         for stale in read_records(path).values():
-            if not is_alive(stale.pid):
+            if not is_running(stale, run_dir=path):
                 with suppress(FileNotFoundError):
                     os.unlink(self._path(stale.role))
 
@@ -135,6 +138,7 @@ class RunDir:
             "pid": record.pid,
             "ports": dict(record.ports),
             "since": record.since,
+            "pid_namespace": _read_pid_namespace(),
         }
         if record.roles:
             fields["roles"] = list(record.roles)
@@ -155,6 +159,16 @@ class RunDir:
             self._unlock(record.role)
             self._written[record.role] = os.dup(file.fileno())
 
+    def write_secret(self, role: str, suffix: str, content: bytes) -> None:
+        """Write a file that only this user can read, beside a record of this node. It stays open until `close`."""
+        if role not in self._written:
+            return  # the record is another server's, and that has been logged
+        path = os.path.join(self.path, role + suffix)
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        self._secrets[path] = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        os.write(self._secrets[path], content)
+
     def remove(self, role: str) -> None:
         """Remove a role's record if it exists, unless it is that of another running server."""
         if not self._belongs_to_another(role):
@@ -167,17 +181,15 @@ class RunDir:
             os.close(descriptor)
 
     def _belongs_to_another(self, role: str) -> bool:
-        if role in self._written:
-            return False
-        try:
-            with open(self._path(role), "rb") as file:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            return isinstance(error, BlockingIOError)
-        return False
+        return role not in self._written and _is_held(self._path(role))
 
     def close(self) -> None:
         """Remove the records that this node wrote, and its temporary directory."""
+        while self._secrets:
+            path, descriptor = self._secrets.popitem()
+            os.close(descriptor)
+            with suppress(FileNotFoundError):
+                os.unlink(path)
         for role in list(self._written):
             self.remove(role)
         if self._lock is not None:
@@ -190,6 +202,29 @@ class RunDir:
 
     def _path(self, role: str) -> str:
         return os.path.join(self.path, f"{role}.json")
+
+
+def is_running(record: ReadinessRecord, *, run_dir: str) -> bool:
+    """Return whether a record's process runs. For one in another container, the record's lock tells."""
+    if record.pid_namespace in (0, _read_pid_namespace()):
+        return is_alive(record.pid)
+    return _is_held(os.path.join(run_dir, f"{record.role}.json"))
+
+
+def _is_held(path: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def _read_pid_namespace() -> int:
+    try:
+        return os.stat("/proc/self/ns/pid").st_ino
+    except OSError:
+        return 0
 
 
 def is_alive(pid: int) -> bool:
@@ -255,6 +290,7 @@ def _read_record(path: str) -> ReadinessRecord | None:
             name=str(fields.get("name", "")),
             problem=str(fields.get("problem", "")),
             monitor_url=str(fields.get("monitor_url", "")),
+            pid_namespace=int(fields.get("pid_namespace", 0)),
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return None

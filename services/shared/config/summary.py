@@ -1,0 +1,56 @@
+"""The properties of a configuration that must not change by accident. `rolling-upgrade` compares them across releases."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from msgspec import Struct
+
+from services.shared.config.load import demands_credentials
+from services.shared.config.options.node import Options
+
+
+class Summary(Struct, frozen=True, kw_only=True):
+    """The output of `-t --summary`. `key` and `previous_key` are fingerprints of the store's encryption keys."""
+
+    server_name: str
+    store_dir: str
+    domain: str
+    authenticates_clients: bool
+    requires_tls: bool
+    cluster_name: str
+    has_route_tls: bool
+    monitoring: str
+    key: str
+    previous_key: str
+
+
+def summarize(options: Options) -> Summary:
+    """Return the summary of loaded options."""
+    jetstream, cluster = options.jetstream, options.cluster
+    scheme = "https" if options.https_port else "http"
+    return Summary(
+        server_name=options.server_name,
+        store_dir=options.store_dir if jetstream else "",
+        domain=options.js_domain.name,
+        authenticates_clients=authenticates_clients(options),
+        requires_tls=options.tls is not None and not options.allow_non_tls,
+        cluster_name=cluster.name if cluster else "",
+        has_route_tls=cluster is not None and cluster.tls is not None,
+        monitoring=f"{scheme}://:{options.https_port or options.http_port}/{options.http_base_path.strip('/')}",
+        key=_fingerprint(jetstream.encryption_key) if jetstream else "",
+        previous_key=_fingerprint(jetstream.previous_encryption_key) if jetstream else "",
+    )
+
+
+def authenticates_clients(options: Options) -> bool:
+    """Return whether the client port refuses a client that has no credentials and no certificate."""
+    has_certificates = options.tls is not None and options.tls.verify and not options.allow_non_tls
+    # A configuration whose only account is the system account leaves the port open.
+    has_users = any(account.users for account in options.accounts if account.name != (options.system_account or "$SYS"))
+    is_closed = demands_credentials(options) or (has_users and not options.no_auth_user)
+    return is_closed or bool(options.fleet.client_token) or has_certificates
+
+
+def _fingerprint(key: str) -> str:
+    return key and sha256(f"natsfleet summary {key}".encode(errors="surrogateescape")).hexdigest()[:8]

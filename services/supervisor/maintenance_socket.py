@@ -1,0 +1,128 @@
+"""The supervisor's end of the maintenance socket. Nothing here waits for a tool."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from hmac import compare_digest
+from typing import Final, NamedTuple
+
+import msgspec
+
+from services.shared.config.options.node import Options
+from services.shared.process.maintenance import LINK_ROLE, MaintenanceKey, ReloadResponse
+from services.shared.process.role_plan import NATS_LISTENER, Identity
+from services.shared.role_link.fd_passing import pass_link
+from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
+from services.supervisor.log.writer import LogWriter
+from services.supervisor.node.state import Node
+from services.supervisor.reload.coordinator import ReloadCoordinator
+
+COMPARISON_TIMEOUT_S: Final = 60
+_REQUEST_BYTES_MAX: Final = 128
+_CREDENTIALS: Final = struct.Struct("iII")
+"""pid, uid, gid."""
+
+
+class _Received(NamedTuple):
+    request: bytes
+    response: socket.socket
+
+
+class MaintenanceSocket:
+    """Serves tools that can read the key file and run as this user or as root. Raises OSError if it cannot listen."""
+
+    def __init__(self, node: Node, identity: Identity, *, reloads: ReloadCoordinator, log: LogWriter) -> None:
+        self._node = node
+        self._identity = identity
+        self._reloads = reloads
+        self._log = log
+        client_listener = node.listeners.get(NATS_LISTENER)
+        self.key = MaintenanceKey(
+            address=f"natsfleet-maintenance-{os.urandom(12).hex()}",
+            token=os.urandom(24).hex(),
+            server_name=identity.server_name,
+            pid=node.pid,
+            port=client_listener.port if client_listener else 0,
+        )
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        self._socket.bind(f"\0{self.key.address}")
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def serve(self, *, is_serving: bool) -> None:
+        """Handle one request. A tool whose request is dropped sees its socket close."""
+        try:
+            if (received := self._receive()) is None:
+                return
+            with received.response as response:
+                if received.request == b"link" and self._node.rendezvous:
+                    response.sendall(self._format_info(self._reloads.options))
+                    pass_link(self._node.rendezvous[1].role_end, LINK_ROLE, response)
+                elif received.request == b"changes":
+                    _respond_from_child(response, self._reloads.compare_with_files)
+                elif received.request == b"reload" and is_serving:
+                    self._reloads.reload(partial(_report_reload, response.dup()))
+        except OSError as error:
+            self._log.write("WRN", f"Cannot serve a request on the maintenance socket: {error}")
+
+    def _receive(self) -> _Received | None:
+        space = socket.CMSG_SPACE(_CREDENTIALS.size) + socket.CMSG_SPACE(struct.calcsize("i"))
+        try:
+            text, ancillary, _, _ = self._socket.recvmsg(_REQUEST_BYTES_MAX, space, socket.MSG_CMSG_CLOEXEC)
+        except BlockingIOError:
+            return None
+        parts = {kind: data for _, kind, data in ancillary}
+        descriptors = [fd for (fd,) in struct.iter_unpack("i", parts.get(socket.SCM_RIGHTS, b""))]
+        try:
+            _, uid, _ = _CREDENTIALS.unpack(parts[socket.SCM_CREDENTIALS])
+            token, _, request = text.partition(b" ")
+            if uid not in (0, os.geteuid()) or not compare_digest(token, self.key.token.encode()) or not descriptors:
+                return None  # Any local user can send a datagram, so it is not worth a log line.
+            response = socket.socket(fileno=descriptors[0])
+            del descriptors[0]
+            response.setblocking(False)
+            return _Received(request, response)
+        finally:
+            for fd in descriptors:
+                os.close(fd)
+
+    def _format_info(self, options: Options) -> bytes:
+        info = {
+            "server_id": self._identity.server_id,
+            "max_payload": options.max_payload_bytes,
+            "jetstream": options.jetstream is not None,
+            "domain": options.js_domain.name,
+            "cluster": options.cluster.name if options.cluster else "",
+        }
+        return b"INFO " + msgspec.json.encode(info) + b"\r\n"
+
+
+def _report_reload(response: socket.socket, error: str) -> None:
+    with response, suppress(OSError):  # the tool has left
+        response.sendall(msgspec.json.encode(ReloadResponse(error.encode(errors="replace").decode())))
+
+
+def _respond_from_child(response: socket.socket, compute: Callable[[], msgspec.Struct]) -> None:
+    """Compute and send a response in a child process, which may load the engine and wait for the tool."""
+    if os.fork():
+        return
+    try:
+        signal.set_wakeup_fd(-1)
+        for signum in HANDLED_SIGNALS:
+            signal.signal(signum, signal.SIG_DFL)
+        signal.alarm(COMPARISON_TIMEOUT_S)
+        # The node's listeners must close when the supervisor closes them.
+        os.closerange(3, response.fileno())
+        os.closerange(response.fileno() + 1, os.sysconf("SC_OPEN_MAX"))
+        response.setblocking(True)
+        response.sendall(msgspec.json.encode(compute()))
+    finally:
+        os._exit(0)  # After a failure the tool reports that it got no response.

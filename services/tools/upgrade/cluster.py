@@ -1,0 +1,95 @@
+"""What a rollout asks of the running cluster: its health, whether a node may stop, and the moves of leaders."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from services.shared.client.errors import CommandError
+from services.tools.command import progress
+from services.tools.probe import probe
+from services.tools.upgrade.checks import Verdict, parse_verdict
+from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.identity import fetch_varz
+
+POLL_S: Final = 0.25
+PROGRESS_S: Final = 5.0
+
+
+class NoAccessError(CommandError):
+    """`natsfleet admin` reaches the system account beside no node."""
+
+
+class Admin:
+    """Runs `natsfleet admin` beside any node where it works.
+
+    Releases up to 1.0.0 have no maintenance socket, and their command may be unable to log in on the client port.
+    """
+
+    def __init__(self, deployment: Deployment, nodes: Sequence[Node]) -> None:
+        self._deployment = deployment
+        self._nodes = nodes
+        self._errors: dict[Node, str] = {}
+        """For each node that was tried since it started, why the command fails beside it, or an empty string."""
+
+    def on_replaced(self, node: Node) -> None:
+        """Forget what was found out about a node's previous build."""
+        self._errors.pop(node, None)
+
+    def find_access(self, node: Node) -> Node:
+        """Return a node beside which the command works, preferably this one. Raise NoAccessError."""
+        working = [each for each, error in self._errors.items() if not error]
+        for each in (*[node] * (node in working), *working, node, *self._nodes):
+            if each not in self._errors:
+                self._errors[each] = self._try(each)
+            if not self._errors[each]:
+                return each
+        raise NoAccessError(self._errors[node])
+
+    def run(self, node: Node, action: str) -> str:
+        """Perform an action on a node, and return the command's output."""
+        beside = self.find_access(node)
+        return self._deployment.admin(beside, [action, "--", fetch_name(node)])
+
+    def _try(self, node: Node) -> str:
+        try:
+            output = self._deployment.admin(node, ["check", "--", fetch_name(node)])
+        except CommandError as error:
+            return str(error)
+        found = re.search(r"server ID is (\w+)", output)  # release 0.2.0 prints no ID
+        if found and found[1] != fetch_varz(node)["server_id"]:
+            raise CommandError(f"NATS_URL leads to another cluster than {node.monitor_url}")
+        return ""
+
+
+def fetch_verdict(node: Node) -> Verdict:
+    """Return the node's answer to `/safe-to-stop`."""
+    return parse_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
+
+
+def fetch_name(node: Node) -> str:
+    """Return the node's server name."""
+    if (verdict := fetch_verdict(node))["error"]:
+        raise CommandError(f"{node.handle}: {verdict['error']}")
+    return verdict["server"]
+
+
+def find_health_problem(node: Node) -> str:
+    """Return why the node is not healthy, or an empty string."""
+    response = probe(f"{node.monitor_url}/healthz")
+    return "" if response.status == 200 else response.text or f"status {response.status}"
+
+
+def wait(label: str, problem: Callable[[], str], timeout_s: float) -> None:
+    """Wait until `problem` returns nothing. Raise CommandError with its last answer after the timeout."""
+    start_s = reported_s = time.monotonic()
+    while reason := problem():
+        now_s = time.monotonic()
+        if now_s - start_s >= timeout_s:
+            raise CommandError(f"{label}: {reason}")
+        if now_s - reported_s >= PROGRESS_S:
+            reported_s = now_s
+            progress(f"  waiting, {label}: {reason}")
+        time.sleep(POLL_S)

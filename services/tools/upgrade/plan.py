@@ -1,0 +1,135 @@
+"""Finds out what each node needs in order to run a build with its current settings, and checks that. It changes nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Literal, NamedTuple, TypedDict
+
+from services.shared.client.errors import CommandError
+from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_compatible
+from services.tools.upgrade.cluster import fetch_verdict
+from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.identity import fetch_varz
+from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_summaries
+
+
+class BuildError(CommandError):
+    """A node cannot run with the new build, definition or settings."""
+
+
+class ChangedFile(TypedDict):
+    """A configuration file that differs from the one in use. `content` is the latter in base64, or None if there is none."""
+
+    path: str
+    content: str | None
+    mode: int
+
+
+class ConfigChanges(TypedDict):
+    """The output of `natsfleet admin changes --json --contents`."""
+
+    result: str
+    action: Literal["none", "reload", "restart", "invalid"]
+    reason: str
+    paths: list[str]
+    files: list[ChangedFile]
+    running: Summary
+    wanted: Summary | None
+    in_use: list[str]
+    drop_ins: list[str]
+
+
+class Step(NamedTuple):
+    """What happens to one node, and why. `is_final` means that the node's store will rule out a rollback."""
+
+    node: Node
+    build: str
+    is_restart: bool
+    reasons: list[str]
+    risks: list[Risk]
+    files: list[ChangedFile]
+    is_final: bool = False
+
+
+class Planner:
+    """Plans the steps of one rollout."""
+
+    def __init__(self, deployment: Deployment, nodes: Sequence[Node], tolerances: Tolerances) -> None:
+        self._deployment = deployment
+        self._nodes = nodes
+        self._tolerances = tolerances
+        self._builds: dict[str, BuildInfo] = {}
+
+    def fetch_changes(self, node: Node, build: str) -> ConfigChanges | None:
+        """Return how a running node's configuration differs from its files, or None if its build cannot tell."""
+        if not self._describe(node, build).get("has_config_summary"):
+            return None
+        changes: ConfigChanges = json.loads(self._deployment.admin(node, ["changes", "--json", "--contents"]))
+        return changes
+
+    def check_build(self, node: Node, build: str) -> None:
+        """Raise BuildError unless the build can join the running nodes."""
+        for other in self._nodes:
+            if reason := check_build_compatible(self._describe(node, build), fetch_verdict(other)):
+                raise BuildError(f"refusing {build}: {reason}")
+
+    def compare(self, node: Node, current: str | None, build: str, *, must_restart: bool) -> Step:
+        """Return the step for a node's build and definition. `current` is None if its replacement was interrupted."""
+        definition = self._deployment.compare_definition(node)
+        reasons = list(definition.lines)
+        if current != build:
+            reasons.insert(
+                0, f"{current or 'interrupted'} -> {build} (version {self._describe(node, build)['version']})"
+            )
+        reasons += ["restart"] * (must_restart and not reasons)
+        return Step(node, build, is_restart=bool(reasons), reasons=reasons, risks=list(definition.risks), files=[])
+
+    def add_settings(self, step: Step, current: str | None) -> Step:
+        """Complete a step with the changes of the node's configuration. Raise BuildError if the node rejects it."""
+        node = step.node
+        changes = None if current is None else self.fetch_changes(node, current)
+        if changes is None:
+            varz = fetch_varz(node) if current else {}
+            running = Summary(requires_tls=True) if varz.get("tls_required") else Summary()
+            wanted = self._check_config(step) if step.is_restart else running
+            return step._replace(risks=step.risks + compare_summaries(running, wanted or running, needs_restart=True))
+        running, reasons, risks = changes["running"], list(step.reasons), list(step.risks)
+        if step.is_restart:
+            # The running node cannot judge files that depend on the new build, variables or mounts.
+            reasons += [f"changed: {', '.join(changes['paths'])}"] * bool(changes["paths"])
+            wanted = self._check_config(step)
+            if changes["drop_ins"] and not self._describe(node, step.build).get("has_config_summary"):
+                risks.append(Risk("NATSFLEET_CONFIG_DIR", f"that build would ignore {', '.join(changes['drop_ins'])}"))
+        elif changes["action"] == "invalid":
+            raise BuildError(f"{node.handle} rejects its configuration: {changes['reason']}")
+        else:
+            reasons += [changes["result"]] * (changes["action"] != "none")
+            wanted = changes["wanted"]
+        is_restart = step.is_restart or changes["action"] == "restart"
+        risks += compare_summaries(running, wanted or running, needs_restart=is_restart)
+        is_final = changes_store_key(running, wanted or running)
+        return Step(node, step.build, is_restart, reasons, risks, changes["files"], is_final)
+
+    def _check_config(self, step: Step) -> Summary | None:
+        if self._tolerances.unchecked_config:
+            return None
+        has_summary = self._describe(step.node, step.build).get("has_config_summary")
+        try:
+            output = self._deployment.check_config(step.node, step.build, "--summary" if has_summary else "-t")
+        except CommandError as error:
+            raise BuildError(
+                f"{step.build} did not start, or rejects the configuration of {step.node.handle}: {error}"
+            ) from None
+        return json.loads(output.splitlines()[-1]) if has_summary and output else None
+
+    def _describe(self, node: Node, build: str) -> BuildInfo:
+        key = f"{self._deployment.host(node)} {build}"
+        if key not in self._builds:
+            try:
+                self._builds[key] = json.loads(self._deployment.version(node, build))
+            except CommandError as error:
+                raise BuildError(str(error)) from None
+            except ValueError:
+                raise BuildError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
+        return self._builds[key]
