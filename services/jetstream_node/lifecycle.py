@@ -226,6 +226,8 @@ class JetStreamNode:
         core = self._core
         if len(core.nodes.online_nodes()) == 1:
             return
+        core.nodes.update_local(replace(core.nodes.local, is_stopping=True))
+        core.nodes.broadcast()
         core.reconciler.stop_follower_reads()
         replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
         led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
@@ -233,6 +235,7 @@ class JetStreamNode:
             core.transfers.start(group, ANY_FOLLOWER)
         await core.reconciler.wait_transferred(led_groups, timeout_s=TRANSFER_TIMEOUT_S)
         await core.claims.wait_forwarded()
+        await core.reconciler.wait_reads_answered()
 
     async def shut_down(self) -> None:
         """Hand off leadership and requests, inform the peers and checkpoint the meta state."""

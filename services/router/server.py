@@ -340,6 +340,7 @@ class Router:
             core.engine, core.connect_handler.config, core.log, grace_ns=grace_ns, duration_ns=duration_ns
         )
         await self._leafnodes.wait_moved()
+        await self._cluster.wait_gateways_moved()
         self._send(Finished())
 
     async def _release_sessions(self, timeout_ns: int) -> None:

@@ -141,13 +141,15 @@ class PeerSelector:
         limits = self._nodes.local.max_ha_assets, self._nodes.peers().get(node_id, self._nodes.local).max_ha_assets
         is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers
         capacity = node.memory_bytes if own is not None and own.config.storage == "memory" else node.file_bytes
+        online = next((each for each in self._nodes.online_nodes() if each.node_id == node_id), None)
         return Candidate(
             node_id=node_id,
             name=node.name,
             cluster=self._nodes.cluster_of(node_id),
             tags=node.tags,
             is_online=self._nodes.is_online(node_id),
-            is_stalled=any(each.is_stalled for each in self._nodes.online_nodes() if each.node_id == node_id),
+            is_stalled=online is not None and online.is_stalled,
+            is_stopping=online is not None and online.is_stopping,
             streams=load.streams,
             memory_bytes=node.memory_bytes - load.memory_bytes,
             file_bytes=node.file_bytes - load.file_bytes,

@@ -62,6 +62,8 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """Accounts whose stream leaders should be elsewhere (`jetstream_cluster_migrate`)."""
     is_stalled: bool = False
     """The node's disk is slow or hung, so leaders and readers should be elsewhere."""
+    is_stopping: bool = False
+    """The node is in lame duck mode or shuts down, so it is the last choice for a replica."""
     follows_claims: bool = False
     """Both the node and its router use the claims of ADR-0059."""
 

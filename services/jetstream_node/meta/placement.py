@@ -32,6 +32,7 @@ class Candidate(Struct, frozen=True, kw_only=True):
     """It holds as many other replicated streams as `max_ha_assets` allows."""
     is_stalled: bool = False
     """Its disk is slow or hung."""
+    is_stopping: bool = False
     is_too_small: bool = False
     """It has no room for what the stream already stores."""
     waived_tags: Collection[str] = ()
@@ -138,12 +139,16 @@ def available_bytes(candidate: Candidate, config: StreamConfig) -> int:
 
 def _rank(
     candidate: Candidate, config: StreamConfig, current_peers: Sequence[int]
-) -> tuple[bool, int, bool, bool, bool, int, int, int]:
-    """Prefer online peers, other online nodes and then offline peers, and next working disks, few streams and space."""
+) -> tuple[bool, bool, int, bool, bool, bool, int, int, int]:
+    """Prefer online peers, other online nodes and then offline peers, and next working disks, few streams and space.
+
+    A node that is about to stop is the last of the online peers, or of the other online nodes.
+    """
     stays = candidate.is_online and candidate.node_id in current_peers
     position = current_peers.index(candidate.node_id) if stays else 0
     return (
         not stays,
+        candidate.is_stopping or not candidate.is_online,
         position,
         not candidate.is_online,
         candidate.node_id not in current_peers,

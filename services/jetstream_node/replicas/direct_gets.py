@@ -26,7 +26,7 @@ CAUGHT_UP_LAG: Final = 10
 POLL_MIN_S: Final = 0.05
 POLL_MAX_S: Final = 2.0
 """Bounds of the growing interval at which a mirror's lag is checked."""
-HANDOVER_S: Final = 0.5
+HANDOVER_S: Final = 1.0
 """How long a replica that has left its group keeps its interest, so that the next one's arrives everywhere first."""
 DRAIN_S: Final = 0.5
 """How long a replica accepts the requests that were sent before it withdrew its interest."""
@@ -95,6 +95,12 @@ class DirectGetSubscriptions:
             await trio.sleep(DRAIN_S)
         if self._retiring.get(group) is reader:
             self.withdraw(group)
+
+    async def wait_retired(self) -> None:
+        """Wait until the replicas that have withdrawn their interest have had the time to answer their last requests."""
+        with trio.move_on_after(DRAIN_S):
+            while self._retiring:
+                await trio.sleep(POLL_MIN_S)
 
     def _set_forwarding(self, group: int, is_forwarding: bool) -> None:
         if is_forwarding == (group in self._forwarding):

@@ -158,6 +158,10 @@ class Reconciler:
         for group, replica in self._replicas.items():
             self._update_direct_gets(group, replica)
 
+    async def wait_reads_answered(self) -> None:
+        """Wait for the direct gets that were on their way to this node at `stop_follower_reads`."""
+        await self._direct_gets.wait_retired()
+
     def yield_groups(self, groups: frozenset[int]) -> None:
         """Leave the direct gets of exactly these groups to other nodes, without the worker's help."""
         changed, self._yielded = groups ^ self._yielded, groups

@@ -207,9 +207,16 @@ class ClusterService:
         )
 
     def enter_lame_duck(self) -> None:
-        """Tell route peers to stop advertising this server."""
+        """Tell route peers to stop advertising this server, and remote clusters to connect to another node."""
         if self._routes is not None:
             self._routes.enter_lame_duck()
+            if self._gateways is not None:
+                self._gateways.enter_lame_duck()
+
+    async def wait_gateways_moved(self) -> None:
+        """Wait a limited time until the remote clusters have connected to another node."""
+        if self._gateways is not None:
+            await self._gateways.wait_moved()
 
     def _route_identity(self, cluster: ClusterOptions) -> LocalServer:
         from services.router.cluster.routes import build_route_identity

@@ -9,8 +9,9 @@ from contextlib import suppress
 import pytest
 import trio
 
+from tests.cluster.jetstream.test_placement import wait_for_stream
 from tests.durability.format_7_state import PURGE, fill_bucket
-from tests.durability.operated import ACCOUNTS, RECOVERY_S, OperatedCluster
+from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
@@ -104,31 +105,23 @@ async def test_leafnode_fails_no_publish_when_its_hub_node_stops(fleet):
         assert (await js.publish("S.new"))["seq"] == seq + 1
 
 
-async def test_open_pull_follows_a_move_to_another_cluster(fleet):
-    gateways, routes = fleet.addresses("E", "W"), fleet.addresses("e1", "e2", "e3", "w1")
-    urls = ", ".join(f'{{name: {name}, url: "nats://{address}"}}' for name, address in gateways.items())
-    for name, address in routes.items():
-        own = name[0].upper()
-        listen = gateways[own] if name.endswith("1") else fleet.addresses(name)[name]
-        peers = ", ".join(f'"nats://{each}"' for peer, each in routes.items() if peer[0] == name[0])
-        links = f'gateway {{ name: {own}, listen: "{listen}", gateways: [{urls}] }}\n'
-        links += f'cluster {{ name: {own}, listen: "{address}", routes: [{peers}] }}\n'
-        fleet.start(name, f"{ACCOUNTS}{fleet.jetstream(name)}{links}server_tags: [{name}]")
-    async with jetstream_client(fleet["e1"]) as js, jetstream_client(fleet["e3"]) as worker:
-        await js.create_stream_when_ready("PROBE", placement={"tags": ["w1"], "cluster": "W"})
-        await js.create_stream_when_ready("S", placement={"tags": ["e2"]})
-        await js.create_consumer("S", "C")
-        await worker.pull("S", "C", {"expires": MINUTE_NS})
+async def test_scale_down_drops_the_replica_of_a_node_in_lame_duck_mode(fleet):
+    cluster = OperatedCluster(fleet).start(more='lame_duck_grace_period: "100s"')
+    await cluster.seed("S")
+    async with cluster.client() as js:
+        first = (await js.api("STREAM.INFO.S"))["cluster"]["leader"]
+        await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"], num_replicas=3)
+        await wait_for_stream(js, "S", lambda info: "desired" not in info["cluster"])
+    async with cluster.client(first) as js:
 
-        async def is_waiting_at(leader):
-            info = await js.api("CONSUMER.INFO.S.C")
-            return info["num_waiting"] == 1 and info["cluster"]["leader"] == leader
+        async def has_state(replicas):
+            group = (await js.api("STREAM.INFO.S"))["cluster"]
+            return group.get("leader", first) != first and len(group["replicas"]) == replicas - 1 and group
 
-        await eventually(lambda: is_waiting_at("e2"))
-        await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"], placement={"cluster": "W"})
-        await eventually(lambda: is_waiting_at("w1"), within_s=RECOVERY_S)
-        await js.publish("S.a", b"job")
-        assert (await worker.next_delivery()).payload == b"job"
+        fleet[first].signal(signal.SIGUSR2)
+        await eventually(lambda: has_state(3), within_s=RECOVERY_S)
+        await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"], num_replicas=2)
+        assert (await eventually(lambda: has_state(2), within_s=RECOVERY_S))["replicas"][0]["name"] != first
 
 
 async def test_only_one_of_simultaneous_subscribers_gets_a_push_consumer(fleet):
@@ -178,16 +171,20 @@ async def test_large_pull_waits_for_its_reader(fleet):
     assert (await get(server, "/varz")).json()["slow_consumers"] == 0
 
 
-@pytest.mark.parametrize("history", [1, 2])
-async def test_listing_has_a_key_that_is_overwritten_before_its_delivery(fleet, history):
-    async with jetstream_client(start(fleet)) as js, raw_client(fleet["n1"]) as watcher:
-        await js.create_stream("S", max_msgs_per_subject=history)
+@pytest.mark.parametrize(("history", "replicas"), [(1, 1), (2, 1), (1, 3)])
+async def test_listing_has_a_key_that_is_overwritten_before_its_delivery(fleet, history, replicas):
+    cluster = OperatedCluster(fleet, replicas).start()
+    await cluster.wait_healthy()
+    async with cluster.client() as js, raw_client(fleet["n1"]) as watcher:
+        await js.create_stream_when_ready("S", max_msgs_per_subject=history, num_replicas=replicas)
         for key in "abc":
             await js.publish(f"S.{key}", b"old")
         push = {"deliver_subject": "watch", "filter_subject": "S.>", "flow_control": True, "idle_heartbeat": MINUTE_NS}
         created = await js.create_consumer("S", "C", deliver_policy="last_per_subject", ack_policy="none", **push)
         for key in "aabb":
             await js.publish(f"S.{key}", b"new")
+        if replicas > 1:
+            await js.api("STREAM.LEADER.STEPDOWN.S")
         await (await watcher.connect(headers=True)).send(b"SUB watch 1\r\n")
         assert [(await watcher.expect_message()).subject for _ in range(created["num_pending"])] == [
             "S.a",

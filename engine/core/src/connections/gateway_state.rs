@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::accounts::Accounts;
-use crate::connections::Connections;
+use crate::connections::{Conn, Connections};
 use crate::monitoring::InterestMode;
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
@@ -30,9 +30,23 @@ impl AccountInterest {
     }
 }
 
+/// How far an outbound connection has come in replacing another one, or in being replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum GatewayPhase {
+    /// It collects the remote interest, while the earlier connection carries the messages.
+    Joining,
+    /// It takes the messages, and keeps them until the earlier connection has closed.
+    Buffering,
+    #[default]
+    Active,
+    /// It takes no more messages.
+    Replaced,
+}
+
 /// Per-connection gateway state.
 #[derive(Debug, Default)]
 pub(crate) struct GatewayState {
+    pub phase: GatewayPhase,
     /// The remote cluster belongs to this cluster's meta group.
     pub shares_meta_group: bool,
     /// nats-server runs JetStream in the remote cluster, and natsfleet in this one.
@@ -100,7 +114,32 @@ impl GatewayState {
     }
 }
 
+impl Conn {
+    /// Returns true while the I/O driver must not write the connection's output.
+    #[inline]
+    pub fn withholds_output(&self) -> bool {
+        self.gateway.as_ref().is_some_and(|gateway| gateway.phase == GatewayPhase::Buffering) && self.closing.is_none()
+    }
+}
+
 impl Connections {
+    /// Any connection but a gateway counts as active.
+    #[inline]
+    pub(crate) fn gateway_phase(&self, slot: u32) -> GatewayPhase {
+        self.get(slot).and_then(|conn| conn.gateway.as_ref()).map(|gateway| gateway.phase).unwrap_or_default()
+    }
+
+    pub(crate) fn set_gateway_phase(&mut self, slot: u32, phase: GatewayPhase) {
+        let Some(conn) = self.slots.get_mut(slot) else { return };
+        conn.gateway.iter_mut().for_each(|gateway| gateway.phase = phase);
+        self.output.mark_dirty(conn, slot);
+    }
+
+    /// Returns whether the interest that arrives on a connection must attract no messages.
+    pub(crate) fn defers_interest(&self, slot: u32) -> bool {
+        matches!(self.gateway_phase(slot), GatewayPhase::Joining | GatewayPhase::Replaced)
+    }
+
     /// Handles `A-` (`no_interest` is true) or `A+`.
     pub(crate) fn handle_gateway_account_interest(
         &mut self,

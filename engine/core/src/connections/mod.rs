@@ -36,7 +36,7 @@ pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAcc
 pub(crate) use blocked::{blocked_bytes, is_blocked, BlockedDelivery, BLOCKED_BYTES};
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
-pub(crate) use gateway_state::GatewayState;
+pub(crate) use gateway_state::{GatewayPhase, GatewayState};
 pub use identity::RemoteServer;
 pub(crate) use output::{push_without_header, Output, LINK_PENDING_MAX, YIELD_BYTES};
 pub use permissions::is_reserved;

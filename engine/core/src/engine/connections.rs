@@ -179,13 +179,14 @@ impl Engine {
         self.jetstream.detach(&mut self.conns, slot);
         self.router.detach(&mut self.conns, slot);
         self.suspend_claims_of(slot);
+        self.end_flushes_of(slot);
         let subs = self.drop_subs(slot);
         self.conns.decrement_account_conns(&mut self.accounts, slot);
         self.routes.detach(slot);
         let Some((cid, kind)) = self.conns.mark_closing(&mut self.accounts, slot, reason) else { return };
         self.services.report_abandoned_requests(&mut self.conns, cid);
         self.conns.report_closed(slot, reason, detail, subs, sub_views);
-        self.gateways.detach(&self.conns, &mut self.accounts, slot, kind);
+        self.gateways.detach(&mut self.conns, &mut self.accounts, slot, kind);
     }
 
     /// Frees the slot of a closing connection after the I/O driver has closed its socket.

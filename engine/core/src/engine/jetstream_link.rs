@@ -13,6 +13,8 @@ impl Engine {
         if let Some(matched) = cached {
             return self.deliver_with_imports(&message, matched);
         }
+        let subject = self.gateways.resolve_own_reply(&self.conns, &self.routes, message.subject);
+        let message = Message { subject, ..message };
         let mappings = self.accounts.get(message.account).and_then(|account| {
             let is_internal = account.subject_scope(message.subject).is_internal();
             account.mappings.as_ref().filter(|_| !is_internal)
@@ -54,7 +56,7 @@ impl Engine {
     fn destination_of(&mut self, watch: &Watch) -> Option<Destination> {
         let mut account = self.accounts.id_of(&watch.account)?;
         let mapped = self.accounts.map_subject(&mut self.rng, account, watch.subject.to_vec())?;
-        let mut subject = mapped.as_slice();
+        let mut subject = self.gateways.resolve_own_reply(&self.conns, &self.routes, &mapped);
         // Each step leads to an older request, so the chain ends.
         while self.services.is_reply(account, subject) {
             let response = self.services.find(account, subject)?;

@@ -17,6 +17,7 @@ mod api_requests;
 mod claims;
 mod client_input;
 mod connections;
+mod gateway_switch;
 mod gateways;
 mod holds;
 mod invariants;

@@ -318,6 +318,7 @@ impl Engine {
                 .into();
         }
         let from = self.conns.internal_slot();
+        let subject = self.gateways.resolve_own_reply(&self.conns, &self.routes, subject);
         let sizes = if header_bytes > 0 { format!("{header_bytes} {}", body.len()) } else { body.len().to_string() };
         let mut tail = Vec::with_capacity(reply.len() + sizes.len() + body.len() + 5);
         push_tail(&mut tail, reply, sizes.as_bytes(), body);

@@ -22,19 +22,21 @@ impl Engine {
     pub(super) fn apply_deferred_interest(&mut self, account: &[u8]) {
         let slots: Vec<u32> =
             self.routes.peers().iter().chain(self.gateways.outbound()).copied().chain(self.jetstream.slot()).collect();
-        for slot in slots {
-            let gateway = self.conns.get(slot).is_some_and(|conn| conn.kind.is_gateway());
-            let taken = self.conns.get_mut(slot).map(|conn| conn.take_deferred_interest(account)).unwrap_or_default();
-            for (interest, weight) in taken {
-                let mut tokens = interest.split(|&b| b == b' ');
-                let origin = tokens.next().and_then(|token| std::str::from_utf8(token).ok()?.parse().ok());
-                let subject = tokens.next().unwrap_or(&[]);
-                let queue = tokens.next().map(|queue| (queue, weight));
-                if gateway {
-                    self.handle_gateway_sub(slot, account, subject, queue);
-                } else {
-                    self.handle_remote_sub(slot, origin, account, subject, queue);
-                }
+        slots.into_iter().for_each(|slot| self.apply_deferred_interest_of(slot, account));
+    }
+
+    pub(super) fn apply_deferred_interest_of(&mut self, slot: u32, account: &[u8]) {
+        let gateway = self.conns.get(slot).is_some_and(|conn| conn.kind.is_gateway());
+        let taken = self.conns.get_mut(slot).map(|conn| conn.take_deferred_interest(account)).unwrap_or_default();
+        for (interest, weight) in taken {
+            let mut tokens = interest.split(|&b| b == b' ');
+            let origin = tokens.next().and_then(|token| std::str::from_utf8(token).ok()?.parse().ok());
+            let subject = tokens.next().unwrap_or(&[]);
+            let queue = tokens.next().map(|queue| (queue, weight));
+            if gateway {
+                self.handle_gateway_sub(slot, account, subject, queue);
+            } else {
+                self.handle_remote_sub(slot, origin, account, subject, queue);
             }
         }
     }
@@ -64,16 +66,20 @@ impl Engine {
         if !scope.includes(kind) || (is_extension && !may_throttle) {
             return;
         }
+        let is_deferred = self.conns.defers_interest(slot);
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
         let name = queue.map(|(name, _)| name);
         if is_claim(name) && !conn.follows_claims() {
             return;
         }
-        let Some(account_id) = account_id else {
+        let Some(account_id) = account_id.filter(|_| !is_deferred) else {
             if !conn.defer_interest(account, origin, subject, queue) {
                 return self.close_for_max_subs(slot);
             }
-            return self.report_unknown_account(slot, account);
+            if account_id.is_none() {
+                self.report_unknown_account(slot, account);
+            }
+            return;
         };
         let key = remote_sub_key(account_id, origin, subject, name);
         let (interest, weight) = ((account_id, subject, name), queue.map_or(1, |(_, weight)| weight));
@@ -192,7 +198,8 @@ impl Engine {
         subject: &[u8],
         queue: Option<&[u8]>,
     ) {
-        let Some(account_id) = self.conns.account_of(&self.accounts, slot, account) else {
+        let account_id = self.conns.account_of(&self.accounts, slot, account);
+        let Some(account_id) = account_id.filter(|_| !self.conns.defers_interest(slot)) else {
             if let Some(conn) = self.conns.get_mut(slot) {
                 conn.remove_deferred_interest(account, origin, subject, queue);
             }

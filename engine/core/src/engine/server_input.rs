@@ -141,7 +141,10 @@ impl Engine {
                 let origin = self.leafnodes.intern_origin(origin);
                 self.handle_remote_unsub(slot, origin, account, subject, queue);
             }
-            Frame::Ping => self.conns.handle_ping(slot),
+            Frame::Ping => {
+                self.conns.handle_ping(slot);
+                self.switch_gateway_if_joining(slot);
+            }
             Frame::Pong => self.conns.handle_pong(slot, now_ns),
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get_mut(slot) {

@@ -45,14 +45,30 @@ impl Engine {
             self.add_sub(slot, subject, queue, &sid);
         } else if queue.is_none() {
             self.router.readvertise(&mut self.conns, &self.accounts, account, subject);
+        } else {
+            self.set_member_draining(&sid, false);
         }
         self.router.add_stream_subject(account, subject, tag);
         true
     }
 
     /// Withdraws a subscription's interest. In-flight messages are still delivered.
-    pub fn drain_stream_subscription(&mut self, account: u32, subject: &[u8], _tag: u64) {
-        self.router.drain(&mut self.conns, &self.accounts, account, subject);
+    pub fn drain_stream_subscription(&mut self, account: u32, subject: &[u8], tag: u64) {
+        if self.set_member_draining(&build_sid(account, subject, tag), true).is_none() {
+            self.router.drain(&mut self.conns, &self.accounts, account, subject);
+        }
+    }
+
+    /// Takes a member out of its queue group's weight, or puts it back. The router passes the messages that other servers
+    /// have already sent on to another member. Returns `None` if the subscription is no member of a queue group.
+    fn set_member_draining(&mut self, sid: &[u8], is_draining: bool) -> Option<()> {
+        let slot = self.router.subscriber()?;
+        let sub = self.subs.get_mut(*self.conns.get(slot)?.subs.get(sid)?)?;
+        let (queue, subject, account) = (sub.queue.clone()?, sub.subject.clone(), sub.account);
+        if std::mem::replace(&mut sub.draining, is_draining) != is_draining {
+            self.interest_changed(slot, None, (account, &subject, Some(&queue)), if is_draining { -1 } else { 1 });
+        }
+        Some(())
     }
 
     /// Removes a subscription.

@@ -81,7 +81,13 @@ pub(crate) fn queue_tier(from: ConnKind, to: ConnKind, reply: bool) -> Option<Qu
 /// origin cluster. Leafnode permissions must allow the subject in `prefix`.
 pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget, prefix: &[u8]) -> bool {
     // The JetStream link does get its own messages, because one stream may store another's output.
-    let is_echo = peer.conn == message.from && peer.kind != ConnKind::JetStream && marks_for(message, conn) == 0;
+    // So does a route whose message is a response that this server has readdressed, and routes like a client's publish.
+    let may_return = || match peer.kind {
+        ConnKind::JetStream => true,
+        ConnKind::Route if message.from_kind == ConnKind::Client => true,
+        _ => marks_for(message, conn) > 0,
+    };
+    let is_echo = peer.conn == message.from && !may_return();
     if conn.closing.is_some() || is_echo || (peer.kind.is_leaf() && returns_to_origin(conn, message, peer)) {
         return false;
     }

@@ -95,12 +95,15 @@ impl EventLoop {
             }
             self.wait_for_write(slot, input);
         }
-        if self.can_offload(slot, input) {
+        let is_withheld = self.engine.conn(slot).is_some_and(|conn| conn.withholds_output());
+        if !is_withheld && self.can_offload(slot, input) {
             self.offload_write(slot, input);
             return;
         }
         let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        let outcome = if io.wants_write && !self.engine.take_write_retry(slot) {
+        let outcome = if is_withheld {
+            Ok(false)
+        } else if io.wants_write && !self.engine.take_write_retry(slot) {
             // The socket is full; epoll reports when it is writable again.
             Ok(true)
         } else if io.layers.is_some() {

@@ -119,9 +119,7 @@ impl Consumer {
     /// Returns the first message of a watcher's listing that has been replaced, if it comes before `next`.
     #[inline]
     fn replaced_before(&mut self, next: u64) -> Option<u64> {
-        while self.leader.replaced.first().is_some_and(|&seq| seq <= self.position.delivered.stream) {
-            self.leader.replaced.pop_first();
-        }
+        self.forget_delivered_replaced();
         self.leader.replaced.first().copied().filter(|&seq| seq < next)
     }
 

@@ -106,6 +106,7 @@ impl DeliveryRun {
 struct LeaderState {
     stale_deliveries: stale_deliveries::StaleDeliveries,
     /// For a watcher: the messages of its initial listing that later ones have replaced before their delivery.
+    /// Followers note them too, so that a listing stays complete through a change of leader.
     replaced: std::collections::BTreeSet<u64>,
     /// Sequences to redeliver before any new message.
     redeliveries: VecDeque<u64>,
@@ -250,6 +251,7 @@ impl Consumer {
             scheduled_ns: NEVER,
             delivered_ns: self.leader.delivered_ns,
             acked_ns: self.leader.acked_ns,
+            replaced: std::mem::take(&mut self.leader.replaced),
             ..LeaderState::default()
         };
         self.leader.push.bound = bound;
@@ -372,10 +374,18 @@ impl Consumer {
     /// updates of other keys came before its new message, so it still gets the old one.
     #[inline]
     pub(crate) fn on_replaced(&mut self, seq: u64) {
+        self.forget_delivered_replaced();
         let is_watcher = self.config.flow_control && self.position.policy == AckPolicy::None;
         let is_listed = self.config.deliver_policy == DeliverPolicy::LastPerSubject && seq <= self.replay_to;
         if is_watcher && is_listed && self.position.is_undelivered(seq) && self.leader.replaced.len() < REPLACED_MAX {
             self.leader.replaced.insert(seq);
+        }
+    }
+
+    #[inline]
+    fn forget_delivered_replaced(&mut self) {
+        while self.leader.replaced.first().is_some_and(|&seq| seq <= self.position.delivered.stream) {
+            self.leader.replaced.pop_first();
         }
     }
 

@@ -278,7 +278,7 @@ impl<B: BlockStorage> Contents<B> {
         let is_leader = ctx.is_leader;
         self.consumers.for_each_affected(seq, subject.name(), |consumer| {
             self.store.add_work(2);
-            if is_replaced && is_leader {
+            if is_replaced {
                 consumer.on_replaced(seq);
             }
             if let Some((consumer_seq, deliveries)) =

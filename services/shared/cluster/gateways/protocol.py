@@ -51,6 +51,7 @@ class LocalGateway(Struct, frozen=True, kw_only=True):
     tls: bool = False
     meta_scope: str = ""
     """Equal on the servers that can share a meta group. Empty without clustered JetStream."""
+    is_lame_duck: bool = False
 
     @property
     def url(self) -> str:
@@ -73,9 +74,10 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     command: int = 0
     account: bytes | None = None
     throttles: bool = False
-    follows_claims: bool = False
     """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
+    follows_claims: bool = False
     meta_scope: str = ""
+    is_lame_duck: bool = False
 
 
 class GatewayConnect(Struct, frozen=True, kw_only=True):
@@ -111,6 +113,7 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         throttles=reader.boolean("throttles"),
         follows_claims=reader.boolean("claims"),
         meta_scope=reader.string("meta_scope"),
+        is_lame_duck=reader.boolean("ldm") and reader.boolean("claims"),
     )
 
 
@@ -145,6 +148,7 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "claims": True,
         }
         | ({"meta_scope": local.meta_scope} if local.meta_scope else {})
+        | ({"ldm": True} if local.is_lame_duck else {})
         | ({"tls_required": True} if local.tls else {}),
     )
 

@@ -1,7 +1,9 @@
 """Sans-IO state of the gateways to other clusters.
 
-Each remote cluster has at most one outbound connection and any number of inbound ones. The `validate_` methods return a
-`Rejection` or None. Event methods return actions for `GatewayService` to apply.
+Each remote cluster has any number of inbound connections and at most one outbound connection, apart from one that is being
+replaced because its server is in lame duck mode.
+
+The `validate_` methods return a `Rejection` or None. Event methods return actions for `GatewayService` to apply.
 """
 
 from __future__ import annotations
@@ -10,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.shared.cluster.gateways.protocol import (
     ALL_INTEREST_COMPLETE,
@@ -101,7 +104,7 @@ class _Remote:
 class RemoteClusters:
     """The known remote clusters and their connections. `configured` maps cluster names to URLs."""
 
-    __slots__ = ("_inbound", "_local", "_peers", "_reject_unknown", "_remotes")
+    __slots__ = ("_inbound", "_local", "_peers", "_reject_unknown", "_remotes", "_replaced")
 
     def __init__(self, local: LocalGateway, *, configured: Mapping[str, tuple[str, ...]], reject_unknown: bool) -> None:
         self._local = local
@@ -110,6 +113,7 @@ class RemoteClusters:
             name: _Remote(urls, configured=True) for name, urls in configured.items() if name != local.name
         }
         self._inbound: dict[int, Connection] = {}
+        self._replaced: dict[int, Connection] = {}
         self._peers: dict[str, ClusterPeer] = {}
 
     @property
@@ -159,9 +163,19 @@ class RemoteClusters:
     def has_inbound(self, name: str) -> bool:
         return any(connection.name == name for connection in self._inbound.values())
 
+    def needs_outbound(self, name: str) -> bool:
+        """Return whether a cluster has no outbound connection, or one to a server in lame duck mode."""
+        return (outbound := self.outbound(name)) is None or outbound.info.is_lame_duck
+
+    def has_movable_inbound(self) -> bool:
+        """Return whether a remote server is connected that leaves for another node of this cluster in lame duck mode."""
+        has_other_node = any(peer.url for peer in self._peers.values())
+        return has_other_node and any(each.info.follows_claims for each in self._inbound.values())
+
     def get_connection(self, cid: int) -> Connection | None:
         outbound = (remote.outbound for remote in self._remotes.values())
-        return self._inbound.get(cid) or next((c for c in outbound if c is not None and c.cid == cid), None)
+        known = self._inbound.get(cid) or self._replaced.get(cid)
+        return known or next((c for c in outbound if c is not None and c.cid == cid), None)
 
     # Protocol lines.
 
@@ -183,7 +197,7 @@ class RemoteClusters:
             return self._wrong_gateway(info.gateway, expected=expected)
         if self._is_taken(info.server_name):
             return Rejection(reason=CloseReason.DUPLICATE_SERVER_NAME)
-        if self.outbound(expected) is not None:
+        if self.outbound(expected) is not None and (info.is_lame_duck or not self.needs_outbound(expected)):
             return Rejection(reason=CloseReason.DUPLICATE_ROUTE, duplicate_of=expected)
         return None
 
@@ -233,6 +247,8 @@ class RemoteClusters:
             ]
             return actions + self.discover(name, urls)
         remote = self._remotes.setdefault(name, _Remote((), configured=False))
+        if remote.outbound is not None:
+            self._replaced[remote.outbound.cid] = remote.outbound
         remote.outbound = connection
         self._replace_urls(connection, urls)
         line = self._gossip(name, within_cluster=True)
@@ -242,14 +258,14 @@ class RemoteClusters:
         """Remove and return a closed connection."""
         connection = self.get_connection(cid)
         self._inbound.pop(cid, None)
-        if connection is not None and connection.outbound:
+        if connection is not None and connection.outbound and self._replaced.pop(cid, None) is None:
             self._remotes[connection.name].outbound = None
         return connection
 
     def handle_info(self, cid: int, info: GatewayInfo) -> list[Action]:
         """Handle an INFO on an established connection."""
         connection = self.get_connection(cid)
-        if connection is None:
+        if connection is None or cid in self._replaced:
             return []
         if info.command == GOSSIP:
             return self.discover(info.gateway, info.urls)
@@ -266,7 +282,15 @@ class RemoteClusters:
                 return [Reject(cid=cid, reason=CloseReason.PROTOCOL_VIOLATION, text=text)]
             return [SwitchInterestMode(cid=cid, account=info.account, complete=complete)]
         self._replace_urls(connection, info.urls)
+        if info.is_lame_duck and connection.info.follows_claims:
+            leaving = replace(connection, info=replace(connection.info, is_lame_duck=True))
+            self._remotes[connection.name].outbound = leaving
         return []
+
+    def enter_lame_duck(self) -> list[Action]:
+        """Ask the remote servers to connect to another node of this cluster."""
+        before, self._local = self.info_line(), replace(self._local, is_lame_duck=True)
+        return self._announce_urls(before)
 
     def discover(self, name: str, urls: Iterable[str]) -> list[Action]:
         """Record a cluster's URLs, and connect to it if it is new."""

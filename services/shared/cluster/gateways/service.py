@@ -9,7 +9,7 @@ import random
 import socket
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeAlias, assert_never
+from typing import Any, Final, TypeAlias, assert_never
 
 import trio
 from msgspec import Struct
@@ -51,6 +51,10 @@ from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
+MOVE_TIMEOUT_S: Final = 3.0
+"""How long a node in lame duck mode waits for remote servers to leave, and how long they keep a replaced connection."""
+MOVE_POLL_S: Final = 0.02
+
 HandshakeResult: TypeAlias = Established | Failed | str
 """A handshake outcome, or an error message if the connection failed."""
 
@@ -85,7 +89,7 @@ class GatewayService:
         self.tls = tls
         self._reporting = reporting
         self._log = log
-        self._disconnected: dict[str, trio.Event] = {}
+        self._outbound_changed = trio.Event()
         self._dialed_in: dict[str, trio.Event] = {}
         """Set when a cluster has connected to this server since the last attempt to dial it began."""
         self.on_change: Callable[[], None] = lambda: None
@@ -99,6 +103,16 @@ class GatewayService:
                 nursery.start_soon(self._maintain_outbound, name)
             await accept_links(listener, self._handle_inbound, kind="gateway", log=self._log)
 
+    def enter_lame_duck(self) -> None:
+        """Ask the remote servers to connect to another node of this cluster."""
+        self._apply(self.clusters.enter_lame_duck())
+
+    async def wait_moved(self) -> None:
+        """Wait a limited time for the remote servers that were asked to move. Those of nats-server stay."""
+        with trio.move_on_after(MOVE_TIMEOUT_S):
+            while self.clusters.has_movable_inbound():
+                await trio.sleep(MOVE_POLL_S)
+
     # Transport callbacks.
 
     def on_info(self, cid: int, text: bytes) -> None:
@@ -111,6 +125,8 @@ class GatewayService:
             return
         self._apply(self.clusters.handle_info(cid, info))
         self._transport.resume_reading(cid)
+        if info.is_lame_duck:
+            self._wake_dialers()
 
     def on_closed(self, cid: int, reason: CloseReason, detail: str) -> bool:
         """Handle a closed connection and return whether it was a gateway."""
@@ -121,8 +137,8 @@ class GatewayService:
         if detail:
             self._log.error(f"{prefix} - {detail}")
         self._log.info(f"{prefix} - Gateway connection closed: {reason.text}")
-        if connection.outbound and (disconnected := self._disconnected.pop(connection.name, None)) is not None:
-            disconnected.set()
+        if connection.outbound:
+            self._wake_dialers()
         self.on_change()
         return True
 
@@ -185,7 +201,7 @@ class GatewayService:
                 name, attempt, is_reported=self._reporting.is_due(attempt, connected_before=connected)
             ):
                 attempt, connected = 0, True
-                await self._wait_disconnected(name)
+                await self._stay_connected(name)
                 self._dialed_in[name] = trio.Event()
             explicit = self.clusters.is_configured(name)
             if not explicit and attempt > self._options.connect_retries and not self.clusters.has_inbound(name):
@@ -228,7 +244,8 @@ class GatewayService:
         outcome = await run_handshake(link.stream, OutboundHandshake(self.clusters, name=name, credentials=credentials))
         if isinstance(outcome, Established):
             return self._register(link, outcome, outbound=True)
-        if outcome is not None:
+        # The search for another node also meets the one that is in lame duck mode.
+        if outcome is not None and not outcome.rejection.duplicate_of:
             await self._reject(link, outcome)
         return outcome or TIMED_OUT
 
@@ -245,9 +262,7 @@ class GatewayService:
             ip=link.ip,
             port=link.port,
         )
-        if outbound:
-            self._disconnected[established.name] = trio.Event()
-        elif established.name in self._dialed_in:
+        if not outbound and established.name in self._dialed_in:
             self._dialed_in[established.name].set()
         with Boundary(self._log, "a gateway handshake", on_failure=partial(self._abort, connection.cid)):
             actions = self.clusters.join(connection)
@@ -271,10 +286,28 @@ class GatewayService:
         self._log.error(f"{link.address} - {failed.text}")
         await send_error(link.stream, failed.rejection.text)
 
-    async def _wait_disconnected(self, name: str) -> None:
-        disconnected = self._disconnected.get(name)
-        if disconnected is not None:
-            await disconnected.wait()
+    async def _stay_connected(self, name: str) -> None:
+        """Return when the outbound connection is lost. Until then, replace each one whose server enters lame duck mode."""
+        while (outbound := self.clusters.outbound(name)) is not None:
+            changed = self._outbound_changed
+            if not outbound.info.is_lame_duck:
+                await changed.wait()
+            elif await self._try_urls(name, 1, is_reported=False):
+                self._nursery.start_soon(self._close_replaced, outbound.cid)
+            else:
+                with trio.move_on_after(RETRY_S):
+                    await changed.wait()
+
+    async def _close_replaced(self, cid: int) -> None:
+        """The engine closes a replaced connection once its messages have arrived, unless the remote server hangs."""
+        await trio.sleep(MOVE_TIMEOUT_S)
+        if prefix := self.log_prefix(cid):
+            self._log.warn(f"{prefix} - The move to another node of the remote cluster has timed out")
+            self._transport.close(cid, CloseReason.CLIENT_CLOSED)
+
+    def _wake_dialers(self) -> None:
+        self._outbound_changed.set()
+        self._outbound_changed = trio.Event()
 
     def _describe_target(self, name: str, url: RouteUrl) -> str:
         kind = "explicit" if self.clusters.is_configured(name) else "implicit"

@@ -70,20 +70,23 @@ impl Gateways {
         }
     }
 
-    /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account.
+    /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account. Claims come last,
+    /// because each ends a suspension, whose placeholders stand in for the plain interest.
     pub(super) fn send_gateway_interest(&self, conns: &mut Connections, accounts: &Accounts, slot: u32) {
         let Some(conn) = conns.get(slot) else { return };
-        let mut batch = Vec::new();
+        let (mut batch, mut claims) = (Vec::new(), Vec::new());
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
             for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
                 if queue.is_some() && accepts_interest(conn, account, subject, queue) {
-                    push_interest(&mut batch, &account.name, subject, queue, true);
+                    let out = if is_claim(queue) { &mut claims } else { &mut batch };
+                    push_interest(out, &account.name, subject, queue, true);
                 }
             }
         }
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
             push_account(&mut batch, &self.info, account, counts, conn);
         }
+        batch.append(&mut claims);
         if !batch.is_empty() {
             conns.send_interest(slot, &batch);
         }

@@ -10,7 +10,7 @@ mod replies;
 
 use crate::accounts::Accounts;
 use crate::collections::hash::{seeded_state, BytesMap};
-use crate::connections::{Connections, GatewayState};
+use crate::connections::{Connections, GatewayPhase, GatewayState};
 use crate::protocol::ConnKind;
 
 /// The engine's gateway connections and its identity on them.
@@ -58,6 +58,12 @@ impl Gateways {
         if inbound {
             self.inbound.push(slot);
             self.send_gateway_interest(conns, accounts, slot);
+        } else if self
+            .outbound_beside(conns, slot)
+            .and_then(|old| conns.get(old))
+            .is_some_and(|old| old.admission.claims)
+        {
+            conns.set_gateway_phase(slot, GatewayPhase::Joining);
         } else {
             self.outbound.push(slot);
             accounts.reset_match_caches();
@@ -65,8 +71,28 @@ impl Gateways {
         conns.send(slot, b"PING\r\n");
     }
 
+    /// Returns the connection that carries the messages for the cluster to which `slot` leads too.
+    fn outbound_beside(&self, conns: &Connections, slot: u32) -> Option<u32> {
+        let cluster = &conns.get(slot)?.admission.peer_hash;
+        self.outbound.iter().copied().find(|&other| conns.has_peer_hash(other, cluster))
+    }
+
+    /// Gives a cluster's messages to the joining connection in `slot`. Returns the earlier one, unless that has closed.
+    pub(crate) fn take_over(&mut self, conns: &mut Connections, slot: u32) -> Option<u32> {
+        let replaced = self.outbound_beside(conns, slot);
+        self.outbound.retain(|&other| Some(other) != replaced);
+        self.outbound.push(slot);
+        replaced.into_iter().for_each(|old| conns.set_gateway_phase(old, GatewayPhase::Replaced));
+        conns.set_gateway_phase(slot, if replaced.is_some() { GatewayPhase::Buffering } else { GatewayPhase::Active });
+        replaced
+    }
+
     /// Updates gateway state after a connection closes. Routes matter too, because they carry gateway replies.
-    pub(crate) fn detach(&mut self, conns: &Connections, accounts: &mut Accounts, slot: u32, kind: ConnKind) {
+    pub(crate) fn detach(&mut self, conns: &mut Connections, accounts: &mut Accounts, slot: u32, kind: ConnKind) {
+        if conns.gateway_phase(slot) == GatewayPhase::Replaced {
+            let successor = self.outbound_beside(conns, slot);
+            successor.into_iter().for_each(|successor| conns.set_gateway_phase(successor, GatewayPhase::Active));
+        }
         self.outbound.retain(|&other| other != slot);
         self.inbound.retain(|&other| other != slot);
         if conns.settings().gateways && (kind == ConnKind::GatewayOut || kind.is_route()) {

@@ -58,6 +58,15 @@ impl Gateways {
         }
     }
 
+    /// Returns the subject for a response of this node. A request that has followed its stream into the client's cluster
+    /// has a `_GR_.` prefix, which is dropped unless a route leads to the server that it names.
+    #[inline]
+    pub(crate) fn resolve_own_reply<'a>(&self, conns: &Connections, routes: &Routes, subject: &'a [u8]) -> &'a [u8] {
+        GatewayReply::parse(subject)
+            .filter(|routed| self.is_local_cluster(routed) && !routes.has_route_to(conns, routed.server))
+            .map_or(subject, |routed| routed.reply)
+    }
+
     /// Handles a `_GR_.` subject on a message from another server. Strips the prefix unless the message must be relayed
     /// over a route. Returns `None` if it is addressed to another cluster.
     #[inline]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released, WaitingMessage};
 use crate::connections::{Admission, Sub};
+use crate::engine::gateway_switch::LAST_FLUSH_ID;
 use crate::engine::Engine;
 use crate::protocol::claim::{Claim, GroupKey, API_CLAIM_SUBJECT};
 use crate::protocol::ConnKind;
@@ -97,6 +98,7 @@ impl Engine {
         let Some((cid, kind)) = self.conns.get(slot).map(|conn| (conn.admission.cid, conn.kind)) else { return };
         match control {
             ClaimControl::Done { id } if kind == ConnKind::Router => self.router.report_done(&mut self.conns, id),
+            ClaimControl::Done { id: LAST_FLUSH_ID } => self.close_replaced_gateway(slot),
             ClaimControl::Done { id } => {
                 let request = self.claims.flushes.confirm(id, slot);
                 request.into_iter().for_each(|request| self.confirm(request));
@@ -116,7 +118,7 @@ impl Engine {
         }
     }
 
-    /// Suspends the claims of a connection that is closing.
+    /// Suspends the claims of a connection that is closing or being replaced.
     pub(super) fn suspend_claims_of(&mut self, slot: u32) {
         let Some(conn) = self.conns.get(slot).filter(|conn| conn.follows_claims()) else { return };
         let (kind, mut by_group) = (conn.kind, BTreeMap::<GroupKey, Vec<u32>>::new());
@@ -127,7 +129,13 @@ impl Engine {
             }
         }
         by_group.into_iter().for_each(|(group, subs)| self.suspend((slot, kind), group, subs, None));
-        self.claims.flushes.on_closed(slot).into_iter().for_each(|request| self.confirm(request));
+    }
+
+    /// Stops waiting for the confirmations of a connection that is closing.
+    pub(super) fn end_flushes_of(&mut self, slot: u32) {
+        if self.conns.get(slot).is_some_and(|conn| conn.follows_claims()) {
+            self.claims.flushes.on_closed(slot).into_iter().for_each(|request| self.confirm(request));
+        }
     }
 
     /// Replaces the claims in `subs`, which one connection has, with placeholders. The routers that have learned of the

@@ -271,6 +271,7 @@ impl<'a> Dispatcher<'a> {
         }
         // With stalling disabled, drop the message for a slow subscriber.
         if self.settings.no_stall
+            && delivery.is_none()
             && message.from_kind == ConnKind::Client
             && conn.kind == ConnKind::Client
             && is_nearly_full(conn.pending(), self.settings.pending_max)
@@ -282,7 +283,7 @@ impl<'a> Dispatcher<'a> {
         // An observer, or one member of a queue group, must not hold the consumer for all others.
         if delivery.is_some()
             && conn.pending() > blocked_bytes(conn, self.settings)
-            && message.from_kind.is_server()
+            && message.from_kind != ConnKind::Internal
             && sub.queue.is_none()
             && !is_observer(&sub.subject)
         {
