@@ -1,15 +1,18 @@
 """`rolling-upgrade compose --apply`: changed definitions, settings and secrets, and their rollback."""
 
 import json
+import re
 
 import pytest
 
 from tests.kit.eventually import eventually_blocking
-from tests.operations.host import MONITORS, get_page, message_count, nats
+from tests.operations.compose_project import ROLLING_UPGRADE
+from tests.operations.host import MONITORS, get_page, message_count, nats, until_healthy
 from tests.operations.workload import run_under_load
 
 NODES = ("n1", "n2", "n3")
 ROLES = "docker-compose.yml:deploy/compose/roles.yml"
+OTHER_ROUTE_PASSWORD = "cluster { authorization { password: other } }"
 
 
 def override(project, names=NODES, **options):
@@ -76,8 +79,12 @@ def test_rejected_change_stops_no_node(checkout):
     assert 'n3 rejects its configuration: local/n3/own.conf:2:1: unknown field "max_paylod"' in project.rolling_upgrade(
         "--apply", fails=True
     )
-    last.write_text('jetstream { store_dir: "/tmp" }')
-    assert "--allow-change store_dir" in project.rolling_upgrade("--apply", fails=True)
+    login = {"server": "app:pw@127.0.0.1:4222"}
+    nats("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults", **login)
+    nats("publish", "--jetstream", "orders", "x" * 2000, **login)
+    last.write_text(f'jetstream {{ store_dir: "/tmp", max_file_store: 1KB }}, port: 4333\n{OTHER_ROUTE_PASSWORD}')
+    refused = re.findall(r"--allow-change (\w+)", project.rolling_upgrade("--apply", fails=True))
+    assert refused == ["store_dir", "route_login", "ports", "max_file_store"]
     last.unlink()
     settings.rename(away := project.folder / "away")
     assert "clients could connect without credentials" in project.rolling_upgrade("--apply", fails=True)
@@ -129,6 +136,24 @@ def test_settings_with_which_a_node_does_not_start_are_rolled_back(checkout):
         project.assert_up_changes_nothing()
 
     run_under_load(fail, has_edge=False)
+
+
+def test_reload_that_splits_the_cluster_is_rolled_back(checkout):
+    project, settings = checkout, checkout.folder / "local/own.conf"
+    settings.write_text("max_payload: 2MB")
+    project.up()
+    before = project.container_ids()
+    settings.write_text("cluster { authorization { user: other } }")
+    # The nodes may notice the split only after the command has ended.
+    result = project.run(
+        "bash", "-c", f"{ROLLING_UPGRADE} compose --apply --allow-change=route_login --timeout=10 || true"
+    )
+    if "rolling back" not in result:
+        eventually_blocking(lambda: any(get_page(port, "/healthz").status != 200 for port in MONITORS))
+        project.rolling_upgrade("--rollback")
+    until_healthy()
+    assert (settings.read_text(), project.container_ids()) == ("max_payload: 2MB", before)
+    assert settings.with_suffix(".conf.rejected").stat().st_mode == settings.stat().st_mode
 
 
 def test_nodes_move_into_one_container_per_role_and_back(checkout):

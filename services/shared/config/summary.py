@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from hashlib import sha256
+from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
 from services.shared.config.load import demands_credentials
+from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
+from services.shared.identity.passwords import is_bcrypt
 
 
 class Summary(Struct, frozen=True, kw_only=True):
-    """The output of `-t --summary`. `key` and `previous_key` are fingerprints of the store's encryption keys."""
+    """The output of `-t --summary`. The store's encryption keys and the logins of routes are fingerprints."""
 
     server_name: str
     store_dir: str
@@ -23,6 +26,12 @@ class Summary(Struct, frozen=True, kw_only=True):
     monitoring: str
     key: str
     previous_key: str
+    listeners: dict[str, str]
+    route_logins: list[str]
+    accepted_route_logins: list[str]
+    """Empty if routes need no login, or if the password is a hash."""
+    max_file_store: int
+    max_memory_store: int
 
 
 def summarize(options: Options) -> Summary:
@@ -40,7 +49,29 @@ def summarize(options: Options) -> Summary:
         monitoring=f"{scheme}://:{options.https_port or options.http_port}/{options.http_base_path.strip('/')}",
         key=_fingerprint(jetstream.encryption_key) if jetstream else "",
         previous_key=_fingerprint(jetstream.previous_encryption_key) if jetstream else "",
+        listeners=_list_listeners(options),
+        route_logins=_list_route_logins(cluster) if cluster else [],
+        accepted_route_logins=_list_accepted_route_logins(cluster) if cluster else [],
+        max_file_store=jetstream.max_file_bytes if jetstream else -1,
+        max_memory_store=jetstream.max_memory_bytes if jetstream else -1,
     )
+
+
+def _list_listeners(options: Options) -> dict[str, str]:
+    kinds = ("client", "route", "gateway", "leafnode", "WebSocket", "MQTT")
+    blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, options.mqtt)
+    return {kind: f"{each.host}:{each.port}" for kind, each in zip(kinds, blocks, strict=True) if each and each.port}
+
+
+def _list_route_logins(cluster: ClusterOptions) -> list[str]:
+    urls = map(urlsplit, cluster.routes)
+    return sorted({_fingerprint(unquote(f"{url.username or ''}:{url.password or ''}")) for url in urls})
+
+
+def _list_accepted_route_logins(cluster: ClusterOptions) -> list[str]:
+    if not cluster.user or is_bcrypt(cluster.password):
+        return []
+    return [_fingerprint(f"{cluster.user}:{each}") for each in (cluster.password, cluster.alternate_password) if each]
 
 
 def authenticates_clients(options: Options) -> bool:

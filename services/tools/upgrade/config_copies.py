@@ -27,7 +27,10 @@ def keep(files: list[Replaced], *, outdated: list[str]) -> None:
             os.unlink(path + PREVIOUS)
     for path, content, mode in files:
         if content is not None:
-            _write_copy(path + PREVIOUS, base64.b64decode(content), like=path, mode=mode)
+            # A copy is private, unless it will take the place of a file that has been deleted.
+            _write_copy(
+                path + PREVIOUS, base64.b64decode(content), like=path, mode=0o600 if os.path.exists(path) else mode
+            )
 
 
 def restore(*, changed: list[str], added: list[str]) -> None:
@@ -44,7 +47,7 @@ def restore(*, changed: list[str], added: list[str]) -> None:
         with open(path + PREVIOUS, "rb") as copy, open(path, "r+b") as file:
             previous, rejected = copy.read(), file.read()
             if rejected != previous:
-                _write_copy(path + REJECTED, rejected, like=path, mode=0o600)
+                _write_copy(path + REJECTED, rejected, like=path, mode=os.stat(path).st_mode & 0o777)
                 # The file is overwritten in place, because a container may have mounted it.
                 file.seek(0)
                 file.write(previous)
@@ -54,14 +57,13 @@ def restore(*, changed: list[str], added: list[str]) -> None:
 
 
 def _write_copy(path: str, content: bytes, *, like: str, mode: int) -> None:
-    """A copy is private, unless it will take the place of a file that has been deleted."""
     owner = os.stat(like if os.path.exists(like) else os.path.dirname(like))
     with open(os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
         file.write(content)
         file.flush()
         if os.geteuid() == 0:
             os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
-        if not os.path.exists(like):
-            os.fchmod(file.fileno(), mode)
+        has_same_group = os.fstat(file.fileno()).st_gid == owner.st_gid
+        os.fchmod(file.fileno(), mode if has_same_group else mode & ~0o070)
         os.fsync(file.fileno())
     os.replace(f"{path}.new", path)

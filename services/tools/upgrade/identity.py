@@ -12,13 +12,18 @@ from typing import Final, NamedTuple, TypedDict
 from services.shared.client.errors import CommandError
 from services.tools.probe import probe
 from services.tools.upgrade.deployment import Node
+from services.tools.upgrade.risks import StorageUse
 
 _LISTENING: Final = "0A"
 _WORD_DIGITS: Final = 8
 
 
+class _JetStream(TypedDict, total=False):
+    stats: StorageUse
+
+
 class Varz(TypedDict, total=False):
-    """The fields of `/varz` that identify a server and its monitoring port, and whether clients need TLS."""
+    """The fields of `/varz` that identify a server and its monitoring port, and those that a change is checked against."""
 
     server_id: str
     server_name: str
@@ -26,6 +31,7 @@ class Varz(TypedDict, total=False):
     https_port: int
     http_base_path: str
     tls_required: bool
+    jetstream: _JetStream
 
 
 class Listener(NamedTuple):

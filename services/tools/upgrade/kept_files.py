@@ -45,7 +45,9 @@ class KeptFiles:
         for file in self._journal.files:
             action = "sets aside" if file["is_new"] else "restores"
             where = f"{file['host']}:{file['path']}".removeprefix(":")
-            progress(f"The rollback {action} {where}; your version stays as {file['path']}{config_copies.REJECTED}")
+            progress(
+                f"The rollback {action} {where}; your version, if there is one, gets the suffix {config_copies.REJECTED}"
+            )
         if dry_run or not self._journal.files:
             return
         for host in dict.fromkeys(file["host"] for file in self._journal.files):

@@ -11,7 +11,7 @@ from services.tools.upgrade.checks import BuildInfo, Tolerances, check_build_com
 from services.tools.upgrade.cluster import fetch_verdict
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.identity import fetch_varz
-from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_summaries
+from services.tools.upgrade.risks import Risk, Summary, changes_store_key, compare_storage_limits, compare_summaries
 
 
 class BuildError(CommandError):
@@ -93,6 +93,10 @@ class Planner:
             varz = fetch_varz(node) if current else {}
             running = Summary(requires_tls=True) if varz.get("tls_required") else Summary()
             wanted = self._check_config(step) if step.is_restart else running
+            if step.is_restart and not self._describe(node, step.build).get("has_config_summary"):
+                step = step._replace(
+                    reasons=[*step.reasons, "that build reads no drop-in files, such as those in `local`"]
+                )
             return step._replace(risks=step.risks + compare_summaries(running, wanted or running, needs_restart=True))
         running, reasons, risks = changes["running"], list(step.reasons), list(step.risks)
         if step.is_restart:
@@ -108,6 +112,9 @@ class Planner:
             wanted = changes["wanted"]
         is_restart = step.is_restart or changes["action"] == "restart"
         risks += compare_summaries(running, wanted or running, needs_restart=is_restart)
+        risks += compare_storage_limits(
+            running, wanted or running, fetch_varz(node).get("jetstream", {}).get("stats", {})
+        )
         is_final = changes_store_key(running, wanted or running)
         return Step(node, step.build, is_restart, reasons, risks, changes["files"], is_final)
 

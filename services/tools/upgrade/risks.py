@@ -25,6 +25,18 @@ class Summary(TypedDict, total=False):
     monitoring: str
     key: str
     previous_key: str
+    listeners: dict[str, str]
+    route_logins: list[str]
+    accepted_route_logins: list[str]
+    max_file_store: int
+    max_memory_store: int
+
+
+class StorageUse(TypedDict, total=False):
+    """The bytes that a node's file and memory streams hold, as `/varz` names them."""
+
+    storage: int
+    memory: int
 
 
 def compare_summaries(running: Summary, wanted: Summary, *, needs_restart: bool) -> list[Risk]:
@@ -58,7 +70,39 @@ def compare_summaries(running: Summary, wanted: Summary, *, needs_restart: bool)
                 "the node could not read its encrypted store; to change `key`, give the old one as `prev_key`",
             )
         )
+    if _routes_log_in(running, running) and not (_routes_log_in(running, wanted) and _routes_log_in(wanted, running)):
+        text = (
+            "changed and unchanged nodes would refuse each other's routes; see Replace a secret in docs/howto/secure.md"
+        )
+        risks.append(Risk("route_login", text))
+    for kind, address in running["listeners"].items() if differs("listeners") else ():
+        if (moved := wanted["listeners"].get(kind)) != address:
+            risks.append(
+                Risk("ports", f"the {kind} listener on {address} would {f'move to {moved}' if moved else 'close'}")
+            )
     return risks
+
+
+def _routes_log_in(dialing: Summary, listening: Summary) -> bool:
+    accepted = listening.get("accepted_route_logins")
+    return not accepted or all(login in accepted for login in dialing.get("route_logins", ()))
+
+
+def compare_storage_limits(running: Summary, wanted: Summary, used: StorageUse) -> list[Risk]:
+    """Return the risks of new storage limits that the node's streams exceed already."""
+    return [
+        Risk(name, f"{name} would be {new} bytes and the streams hold {size}, so the node would refuse all messages")
+        for name, old, new, size in (
+            ("max_file_store", running.get("max_file_store"), wanted.get("max_file_store", -1), used.get("storage", 0)),
+            (
+                "max_memory_store",
+                running.get("max_memory_store"),
+                wanted.get("max_memory_store", -1),
+                used.get("memory", 0),
+            ),
+        )
+        if new != old and 0 <= new < size
+    ]
 
 
 def changes_store_key(running: Summary, wanted: Summary) -> bool:

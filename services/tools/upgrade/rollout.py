@@ -115,10 +115,11 @@ class Rollout:
                 )
             progress("The change has failed; rolling back")
             self.nodes.sort(key=lambda node: node.handle != self._journal.replacing)
+            files = ", ".join(file["path"] for file in self._journal.files)
             self.roll_back(dry_run=False)
         except CommandError as error:
             return f"Undoing the change has failed too: {error}"
-        return "All nodes run their previous build again."
+        return "All nodes run their previous build again." + (files and f" The changes to {files} were undone too.")
 
     def roll_back(self, *, dry_run: bool) -> Outcome:
         """Return each node to the build, the definition and the settings that it had before the last change."""
@@ -126,8 +127,13 @@ class Rollout:
         if unknown := [node.handle for node in self.nodes if node.handle not in journal.previous]:
             raise CommandError(f"the state file has no earlier build of {', '.join(unknown)}; name one with --to")
         if journal.is_final:
-            raise CommandError("the last change gave a store a new encryption key, which the earlier settings lack")
-        current, targets = self.preflight(), {node: journal.previous[node.handle] for node in self.nodes}
+            advice = "" if journal.is_finished else "; finish that change with --apply, because a node may be down"
+            raise CommandError(
+                f"the last change gave a store a new encryption key, which the earlier settings lack{advice}"
+            )
+        # The change may have made the cluster unhealthy. A node that must restart still waits until it is safe to stop.
+        current = self.preflight(needs_health=False)
+        targets = {node: journal.previous[node.handle] for node in self.nodes}
         for node in self.nodes:
             self.planner.check_build(node, targets[node])
         self._deployment.use_previous_definitions(are_kept=journal.has_definitions)
@@ -148,11 +154,11 @@ class Rollout:
         progress("Would finalize the stored format" if dry_run else self._admin.run(self.nodes[0], "finalize"))
         return Outcome(replaced={}, reloaded=[])
 
-    def preflight(self) -> dict[Node, str]:
+    def preflight(self, *, needs_health: bool = True) -> dict[Node, str]:
         """Check health and return each node's build, skipping a node whose replacement was interrupted."""
         nodes, current = [node for node in self.nodes if node.handle != self._journal.replacing], {}
-        # Skip the health checks when resuming: with one node down, an R2 stream makes the others unhealthy too.
-        for node in () if self._journal.replacing else nodes:
+        # An unfinished change may itself be the cause: with one node down, an R2 stream makes the others unhealthy too.
+        for node in nodes if needs_health and self._journal.is_finished else ():
             try:
                 wait(f"{node.handle} is not healthy", partial(find_health_problem, node), PREFLIGHT_S)
             except CommandError as error:
@@ -233,10 +239,15 @@ class Rollout:
             return outcome
         self._journal.targets = {node.handle: build for node, build in targets.items()}
         self._deployment.publish_definitions()
+        # A cluster that a change has split may recover only when all its nodes have reloaded.
+        was_healthy = not self._find_health_problem()
         for number, step in enumerate(steps, 1):
             progress(f"[{number}/{len(steps)}] {step.node.handle}")
             try:
-                (self._replace if step.is_restart else self._reload)(step)
+                if step.is_restart:
+                    self._replace(step)
+                else:
+                    self._reload(step, awaits_health=was_healthy or number == len(steps))
             except CommandError as error:
                 is_shared = self._deployment.has_shared_build
                 if is_shared and isinstance(error, BuildError):
@@ -261,14 +272,15 @@ class Rollout:
         except NoAccessError as error:
             progress(f"The leaders stay where they are, because `natsfleet admin` cannot log in: {error}")
 
-    def _reload(self, step: Step) -> None:
+    def _reload(self, step: Step, *, awaits_health: bool) -> None:
         self._journal.is_finished = False
         self._journal.save()
         try:
             progress(f"  {self._deployment.admin(step.node, ['reload'])}")
+            if awaits_health:
+                wait("the cluster is not healthy after the reload", self._find_health_problem, self._timeout_s)
         except CommandError as error:
             raise BuildError(str(error)) from None
-        wait("the cluster is not healthy after the reload", self._find_health_problem, self._timeout_s)
 
     def _replace(self, step: Step) -> None:
         journal, node = self._journal, step.node
