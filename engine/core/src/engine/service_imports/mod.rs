@@ -398,15 +398,17 @@ impl Engine {
             body: message.body,
         };
         // The client of an open pull may have reconnected to another node, which a routed message would not reach.
-        let is_pull_output = is_delivery(message.reply) || message.parts().0.starts_with(b"NATS/1.0 ");
-        let from_kind = match (message.from_kind, response.response_type) {
-            (ConnKind::Route, ResponseType::Streamed) if is_pull_output => ConnKind::Client,
-            (kind, _) => kind,
+        let is_pull_output = response.response_type == ResponseType::Streamed
+            && (is_delivery(message.reply) || message.parts().0.starts_with(b"NATS/1.0 "));
+        let from_kind = match message.from_kind {
+            ConnKind::Route if is_pull_output => ConnKind::Client,
+            kind => kind,
         };
         // The responding server could not see the original reply subject, so apply the API restriction here.
         let message = Message { from_kind, is_stream_output: may_be_stream_output(message.reply), ..*message };
         let delivered = self.deliver_in_account(&message, &to_requester, None);
-        if delivered == 0 {
+        // That client may also be reconnecting now.
+        if delivered == 0 && !is_pull_output {
             self.services.close(id);
             if let Some((id, _)) = open {
                 self.services.close(id);
