@@ -426,6 +426,8 @@ class _Request(BaseHTTPRequestHandler):
 def _forward(address, client):
     with suppress(OSError), socket.create_connection(address, timeout=10) as server:
         peers = {client: server, server: client}
+        for each in peers:  # as in Docker's proxy; otherwise a pull that follows an ack waits for 40 ms
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while True:
             for ready in select.select(peers, [], [])[0]:
                 if not (data := ready.recv(1 << 16)):

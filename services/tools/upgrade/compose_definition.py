@@ -364,6 +364,7 @@ def describe_differences(old: Service, new: Service) -> list[str]:
             removed, added = (_list_entries(service, option) for service in (old, new))
             lines += [f"{option[:-1]} {entry}: removed" for entry in removed if entry not in added]
             lines += [f"{option[:-1]} {entry}: added" for entry in added if entry not in removed]
+            lines += [f"{option}: order or options changed"] * (set(removed) == set(added))
         elif option in _MAY_HOLD_SECRETS or isinstance(before, dict) or isinstance(after, dict):
             lines.append(f"{option}: changed")
         else:

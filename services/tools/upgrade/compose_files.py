@@ -21,6 +21,9 @@ _DOTENV: Final = Path(".env")
 _COMMENT: Final = "# rolling-upgrade has added the next line for a rollback, and removes it with its next change."
 _ADDED: Final = re.compile(rf"(?m)^{re.escape(_COMMENT)}\r?\nCOMPOSE_FILE=.*\n?")
 _ASSIGNMENT: Final = re.compile(r"""(?m)^\ufeff?[ \t]*(?:export +)?COMPOSE_FILE *[=:] *["']?([^"'\r\n#]*)""")
+_REFERENCE: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
+_SECRET_CHARS_MIN: Final = 6
+"""A shorter value of a shell variable may occur in another value by chance."""
 _DEFAULT_NAMES: Final = ("compose", "docker-compose")
 
 
@@ -36,17 +39,26 @@ def list_project_files() -> list[str]:
     return files
 
 
+def list_referenced_variables() -> set[str]:
+    """Return the shell variables that the project's files name."""
+    return {
+        name for path in list_project_files() for name in _REFERENCE.findall(Path(path).read_text(errors="replace"))
+    }
+
+
 def has_override() -> bool:
     """Return whether a rollback has left its override file."""
     return os.path.exists(OVERRIDE_FILE)
 
 
-def write_override(services: Mapping[str, Service], previous: Mapping[str, Service | None], volumes: set[str]) -> bool:
+def write_override(
+    services: Mapping[str, Service], previous: Mapping[str, Service | None], volumes: set[str], shell: Mapping[str, str]
+) -> bool:
     """Make Compose read the `previous` services, where None is one that must not exist. Return whether any differs.
 
-    `volumes` are those that the files declare.
+    `volumes` are those that the files declare, and `shell` has the variables that they may take from the shell or `.env`.
     """
-    lines = [line for name, old in previous.items() for line in _format_service(name, services.get(name), old)]
+    lines = [line for name, old in previous.items() for line in _format_service(name, services.get(name), old, shell)]
     if not lines:
         remove_override()
         return False
@@ -75,25 +87,44 @@ def remove_override() -> None:
         Path(OVERRIDE_FILE).unlink(missing_ok=True)
 
 
-def _format_service(name: str, new: Service | None, old: Service | None) -> Iterator[str]:
-    """JSON is valid YAML. Unchanged variables are left out, so that their values stay off the disk."""
-    if old is None or new is None:
-        if old is not new:
-            yield f"  {json.dumps(name)}: {'!reset null' if old is None else json.dumps(old)}"
+def _format_service(name: str, new: Service | None, old: Service | None, shell: Mapping[str, str]) -> Iterator[str]:
+    """JSON is valid YAML."""
+    if old is None:
+        yield from [f"  {json.dumps(name)}: !reset null"] * (new is not None)
         return
+    new = new or {}
     options = [option for option in old | new if (old.get(option) or None) != (new.get(option) or None)]
     if options:
         yield f"  {json.dumps(name)}:"
     for option in options:
         if option == "environment":
-            was, now = get_environment(old), get_environment(new)
-            yield "    environment:"
-            for key in (key for key in was | now if was.get(key) != now.get(key)):
-                yield f"      {json.dumps(key)}: {'!reset null' if was.get(key) is None else json.dumps(was[key])}"
+            yield from _format_environment(get_environment(old), get_environment(new), shell)
         elif not old.get(option):
             yield f"    {option}: !reset null"
         else:
             yield f"    {option}: {'!override ' * isinstance(old[option], dict | list)}{json.dumps(old[option])}"
+
+
+def _format_environment(
+    was: Mapping[str, str | None], now: Mapping[str, str | None], shell: Mapping[str, str]
+) -> Iterator[str]:
+    """Compose ignores `!reset` on one variable of a merged service, so removing one takes a list of all the others."""
+    variables = {key: value and _refer_to_shell(key, value, shell) for key, value in was.items()}
+    if now.keys() - was.keys():
+        yield "    env_file: !reset null"
+        yield f"    environment: !override {json.dumps(variables)}"
+    else:
+        changed = {key: value for key, value in variables.items() if (key, was[key]) not in now.items()}
+        yield f"    environment: {json.dumps(changed)}"
+
+
+def _refer_to_shell(key: str, value: str, shell: Mapping[str, str]) -> str:
+    """Replace the parts of a value that come from the shell with references, so that secrets stay out of the file."""
+    if shell.get(key) == value:
+        return f"${{{key}}}"
+    names = {text: name for name, text in shell.items() if len(text) >= _SECRET_CHARS_MIN}
+    pattern = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
+    return re.sub(rf"(?<!\w)(?:{pattern})(?!\w)", lambda found: f"${{{names[found[0]]}}}", value) if names else value
 
 
 def _read_dotenv() -> str:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache
+from itertools import islice, permutations
 from typing import Final, TypedDict, cast
 
 from services.shared.client.errors import CommandError
@@ -16,6 +17,7 @@ from services.tools.upgrade.compose_definition import (
     ContainerConfig,
     Service,
     Surroundings,
+    get_environment,
     get_labels,
     get_mounts,
     read_definition,
@@ -24,6 +26,8 @@ from services.tools.upgrade.deployment import run
 
 _LABEL: Final = "com.docker.compose."
 _KEPT_VARIABLE: Final = "NATSFLEET_PREVIOUS_DEFINITIONS"
+_ORDERS_MAX: Final = 32
+"""Each order of a service's mounts that is tried costs a run of Compose."""
 _NEEDS_NETWORK: Final = ("depends_on", "dns", "extra_hosts", "hostname", "links", "networks", "ports")
 _NOT_FOR_ONE_RUN: Final = (*_NEEDS_NETWORK, "build", "container_name", "healthcheck", "labels", "restart")
 # A command that names only some services must never remove the containers of the others.
@@ -48,6 +52,16 @@ def inspect_image(image_id: str) -> ContainerConfig:
     """Return an image's defaults."""
     config: ContainerConfig = json.loads(run("docker", "image", "inspect", image_id))[0]["Config"]
     return config
+
+
+def _vary_mount_order(service: Service) -> Iterator[Service]:
+    """Yield the service, and then its variants with one mount in another place."""
+    yield service
+    mounts = get_mounts(service)
+    for source, target in permutations(reversed(range(len(mounts))), 2):
+        moved = list(mounts)
+        moved.insert(target, moved.pop(source))
+        yield service | {"volumes": moved}
 
 
 class ComposeProject:
@@ -89,7 +103,10 @@ class ComposeProject:
             volume_keys={volume.get("name", key): key for key, volume in self._config.get("volumes", {}).items()},
             services={container["Id"]: service for service, container in containers.items()},
         )
-        return read_definition(containers[name], self.services.get(name, {}), around)
+        service = read_definition(containers[name], self.services.get(name, {}), around)
+        # The order of the mounts is part of the hash, but the engine does not keep it.
+        candidates = islice(_vary_mount_order(service), _ORDERS_MAX)
+        return next((each for each in candidates if self.was_created_from(containers, name, each)), service)
 
     def was_created_from(self, containers: Mapping[str, Container], name: str, service: Service) -> bool:
         """Compare the hashes by which Compose decides whether to recreate a container."""
@@ -97,7 +114,9 @@ class ComposeProject:
         if holder is not None:  # Compose resolves this reference before it computes the hash.
             service = service | {"network_mode": f"container:{holder['Id']}"}
         if (key := json.dumps([name, service])) not in self._hashes:
-            config = self._complete(self.services | {name: service})
+            # The service may depend on one that the files no longer have.
+            absent: dict[str, Service] = {other: {"image": "none"} for other in containers}
+            config = self._complete(absent | self.services | {name: service})
             self._hashes[key] = self.compose("config", f"--hash={name}", config=config).split()[-1]
         return self._hashes[key] == get_labels(containers[name]).get(f"{_LABEL}config-hash")
 
@@ -130,9 +149,17 @@ class ComposeProject:
         """Make Compose read `services` from now on. Return whether that takes an override file."""
         own = self._config["services"]
         previous = {name: self.services.get(name) for name in own | self.services}
-        has_override = compose_files.write_override(own, previous, set(self._config.get("volumes", ())))
+        shell = {} if self.services == own else self._read_shell()
+        has_override = compose_files.write_override(own, previous, set(self._config.get("volumes", ())), shell)
         self._named_files = [*self._files, *[compose_files.OVERRIDE_FILE] * has_override]
         return has_override
+
+    def _read_shell(self) -> dict[str, str]:
+        """Ask Compose for the variables that the services may take from the shell or `.env`."""
+        names = compose_files.list_referenced_variables().union(*map(get_environment, self.services.values()))
+        probe: Service = {"image": "none", "environment": dict.fromkeys(names)}
+        config: _Config = json.loads(self.compose("config", "--format=json", config=_Config(services={"probe": probe})))
+        return {name: value for name, value in get_environment(config["services"]["probe"]).items() if value}
 
     def keep(self, definitions: Mapping[str, Service | None], *, image: str) -> None:
         """Keep definitions in the environment of a container that never starts, where their secrets were before."""
