@@ -14,7 +14,7 @@ from services.shared.cluster.routes.reload import diff_routes
 from services.shared.config.callout_validation import callout_errors
 from services.shared.config.defaults import with_defaults
 from services.shared.config.fallbacks import ParsedFile
-from services.shared.config.load import no_stored_jwts
+from services.shared.config.load import no_drop_ins, no_stored_jwts
 from services.shared.config.options.node import Options
 from services.shared.config.reload.diff import diff_options
 from services.shared.config.schema.top_level import build_options
@@ -150,7 +150,7 @@ def load(text: str, meter: Meter) -> Options:
     def read(path: str) -> bytes:
         return text.encode() if path == FILE else read_file(path)
 
-    parsed = meter.run("syntax", lambda: ParsedFile(FILE, environ={}, read_file=read))
+    parsed = meter.run("syntax", lambda: ParsedFile(FILE, environ={}, read_file=read, find_drop_ins=no_drop_ins))
     tree = meter.run("merge", lambda: parsed.load(lambda reading: reading.config, check=lambda _: None, allowed=None))
     options, diagnostics = meter.run(
         "schema",

@@ -58,6 +58,8 @@ def test_reference_matches_help(subcommand: str) -> None:
     expected = set(flag.findall(usage)) - {"--help", "--json"}
     if "-inbox-prefix" in usage:  # the page lists the connection flags once, without the side that `migrate` adds
         shared = set(flag.findall(read_section("Connection options")))
+        if subcommand not in ("admin", "backup", "restore"):
+            shared.remove("--local")
         sides = ("--from-", "--to-") if subcommand == "migrate" else ("--",)
         wanted = {side + name[2:] for side in sides for name in shared}
         assert wanted - expected <= {side + name for side in sides if side != "--" for name in ("server", "no-context")}

@@ -65,8 +65,8 @@ def test_files_from_windows_are_read(encoding):
     [
         ({}, "NATSFLEET_CONFIG_DIR: open local: permission denied"),
         ({"local/own.conf": "tls {"}, "local/own.conf: "),
-        ({"local/own.conf": "fleet { routers: 0 }\nfleet { long_step: 1s }"}, "local/own.conf:1:9: routers must be"),
-        ({"local/own.conf": "fleet { backup_grnat: read }"}, 'local/own.conf:1:9: unknown field "backup_grnat"'),
+        ({"local/own.conf": "fleet { routers: 0 }\nfleet { long_step: 1s }"}, "local/own.conf:1:8: routers must be"),
+        ({"local/own.conf": "fleet { backup_grnat: read }"}, 'local/own.conf:1:8: unknown field "backup_grnat"'),
     ],
 )
 def test_mistake_is_never_passed_over(files, error):

@@ -17,7 +17,13 @@ DEAD_PID = 2**22 + 1  # above the kernel's largest pid
 
 
 def record(role: str, pid: int = 0) -> ReadinessRecord:
-    return ReadinessRecord(role=role, pid=pid or os.getpid(), ports={"nats": 4222}, since="2026-01-01T00:00:00Z")
+    return ReadinessRecord(
+        role=role,
+        pid=pid or os.getpid(),
+        ports={"nats": 4222},
+        since="2026-01-01T00:00:00Z",
+        pid_namespace=os.stat("/proc/self/ns/pid").st_ino,
+    )
 
 
 def test_record_round_trip(tmp_path: Path) -> None:

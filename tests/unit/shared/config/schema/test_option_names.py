@@ -54,6 +54,7 @@ NATSFLEET_ONLY = {
     "top level": {"fleet"},
     "gateway": {"ping_interval", "ping_max"},
     "websocket": {"proxy_protocol"},
+    "cluster authorization": {"alternate_password"},
     "user": {"limits"},
     "limits": {"max_msgs_per_sec", "max_bytes_per_sec", "over_rate", "per_user"},
 }
