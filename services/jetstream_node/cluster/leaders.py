@@ -40,9 +40,10 @@ class LeaderTracker:
 
     def update(self, group: int, leader: int, *, term: int) -> None:
         """Record a group's leader, or 0 if it has none."""
+        is_reelected = leader not in (0, self.local_id) and term != self.term(group)
         self._terms[group] = term
         previous = self._leaders.get(group, (0, 0))[0]
-        if previous != leader:
+        if previous != leader or is_reelected:
             self._leaders[group] = leader, time.time_ns()
             self.elections_won += leader == self.local_id and term > 1
             if previous == self.local_id:

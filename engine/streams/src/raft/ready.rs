@@ -8,7 +8,7 @@ use super::message::Message;
 use super::payload_files::{add_payload_files, NoPayloadFiles, PayloadPlanner, UnstableFile};
 use super::persistence::{encode_group_table, encode_hard_state, entry_record_kind, REMOVED};
 use super::replica::Replica;
-use super::types::{CommittedEntry, GroupId, Notice, Ready};
+use super::types::{CommittedEntry, GroupId, Notice, Ready, Role};
 use super::MultiRaft;
 use crate::formats::PayloadFileName;
 use crate::wal::{FileError, LogPosition, PayloadFile, Record, Wal, WalFiles};
@@ -257,8 +257,10 @@ impl<F: WalFiles> MultiRaft<F> {
         out.reads
             .extend(replica.take_confirmed_reads().into_iter().map(|(read_id, index)| (group, read_id, Some(index))));
         let role = replica.current_role();
-        if replica.role != Some(role) {
-            replica.role = Some(role);
+        // A leader can restart and be elected again between two reports, while the caller has seen it stop.
+        let is_reelected = matches!(role, Role::Follower(Some(_))) && replica.role_term != replica.term;
+        if replica.role != Some(role) || is_reelected {
+            (replica.role, replica.role_term) = (Some(role), replica.term);
             out.roles.push((group, role));
         }
         replica.compact(0);

@@ -122,8 +122,9 @@ pub struct Replica {
     pub recovery: Recovery,
     pub reads: Reads,
     pub target: Option<CatchUpTarget>,
-    /// Role last reported to the caller.
+    /// Role last reported to the caller, and the term at that time.
     pub role: Option<Role>,
+    pub role_term: u64,
     /// Index of the last configuration that was reported as complete; at most `commit`.
     pub reported_config_index: u64,
     /// Index of the configuration that last triggered a refresh of the peer nodes.
@@ -164,6 +165,7 @@ impl Replica {
             reads: Reads::default(),
             target: None,
             role: None,
+            role_term: 0,
             reported_config_index: compacted,
             tracked_config_index: compacted,
             dirty: false,

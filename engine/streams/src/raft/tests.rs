@@ -338,6 +338,19 @@ fn candidate_that_is_told_to_quiesce_is_healthy() {
 }
 
 #[test]
+fn follower_reports_the_same_leader_in_a_new_term() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(5000);
+    let (leader, now_ns) = (cluster.leader(7), cluster.now_ns);
+    let from = cluster.nodes[leader].peer_id();
+    let (follower, mut ready) = (&mut cluster.nodes[(leader + 1) % 3], Ready::default());
+    follower.with_replica(7, now_ns, |replica, ctx| replica.become_follower(replica.term + 1, Some(from), ctx));
+    follower.ready(now_ns, &mut ready);
+    assert_eq!(ready.roles, [(7, Role::Follower(Some(from)))]);
+}
+
+#[test]
 fn idle_groups_quiesce() {
     let mut cluster = Cluster::new(3);
     (0..1000).for_each(|group| cluster.create(group));

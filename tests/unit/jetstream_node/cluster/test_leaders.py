@@ -31,6 +31,15 @@ async def test_restarted_node_must_be_reelected() -> None:
     assert (leaders.leader_of(7), leaders.leader_of(8)) == (0, 2)
 
 
+async def test_restarted_node_leads_if_it_has_won_a_new_term() -> None:
+    leaders = LeaderTracker(1)
+    leaders.update(7, 2, term=1)
+    leaders.mark_offline(2)
+    leaders.update(7, 2, term=2)
+    leaders.mark_online(2, restarted=True)
+    assert leaders.leader_of(7) == 2
+
+
 async def test_wait_for_leader_times_out() -> None:
     leaders = LeaderTracker(1)
     assert await leaders.wait_for_leader(7, timeout_s=0) == 0
