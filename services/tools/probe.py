@@ -95,7 +95,9 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     own_url = "" if options.url is not None else _find_container_url()
     url = options.url if options.url is not None else f"{own_url or DEFAULT_URL}/healthz"
-    response = probe(url if "://" in url else f"http://{url}", ca=options.ca, is_own_port=bool(own_url))
+    response = probe(
+        url if "://" in url else f"http://{url}", ca=options.ca, is_own_port=bool(own_url) and not options.ca
+    )
     # The index page may be below an http_base_path, so only its content tells it from the other pages.
     if response.status == 200 and response.text.lstrip().startswith("<"):
         response = probe(_health_url(url), ca=options.ca)

@@ -48,6 +48,7 @@ class Record:
     created: float = field(default_factory=time.time)
     started: threading.Event = field(default_factory=threading.Event)
     ports: ExitStack = field(default_factory=ExitStack)
+    was_healthy: bool = False
 
     @property
     def labels(self):
@@ -105,6 +106,7 @@ class Engine(ExitStack):
 
     def start(self, record):
         record.ports.close()
+        record.was_healthy = False
         interface = self.interface(record)
         record.container.start(self.networks.namespace(interface))
         for port, bindings in (record.container.host_config.get("PortBindings") or {}).items():
@@ -255,13 +257,12 @@ class Engine(ExitStack):
             "ExitCode": container.wait() if status == "exited" else 0,
         }
         if container.health_check:
-            # The check runs only while Compose can be waiting for it, because it takes a tenth of a second.
+            # The check takes a tenth of a second, so it runs only if Compose can be waiting for it, and until it passes.
             condition = f"{record.labels.get(SERVICE_LABEL)}:service_healthy"
-            is_awaited = any(
-                condition in str(each.labels) and each.status == "created" for each in self.records.values()
-            )
-            is_healthy = is_awaited and status == "running" and container.is_healthy()
-            state["Health"] = {"Status": "healthy" if is_healthy else "starting"}
+            is_awaited = any(condition in str(each.labels) for each in list(self.records.values()))
+            if is_awaited and status == "running" and not record.was_healthy:
+                record.was_healthy = container.execute(*container.health_check).returncode == 0
+            state["Health"] = {"Status": "healthy" if record.was_healthy else "starting"}
         return {
             "Id": record.id,
             "Name": f"/{record.name}",
