@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from services.shared.config.errors import ConfigError
 from tests.kit.certificates import CertificateAuthority
@@ -35,7 +36,7 @@ def as_saved(text: str, encoding: str) -> bytes:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_options_and_digest_do_not_depend_on_the_encoding(encoding: str) -> None:
     saved = load("", files={name: as_saved(text, encoding) for name, text in FILES.items()})
-    assert saved == load("", files=FILES)
+    assert saved == replace(load("", files=FILES), files=saved.files)  # a rollback needs the bytes as they were saved
     assert (saved.options.server_name, saved.options.operators.jwts) == ("café", (OPERATOR_JWT,))
 
 
