@@ -26,6 +26,7 @@ from services.tools.upgrade.deployment import (
     DefinitionChanges,
     Deployment,
     Node,
+    admin_command,
     names_config,
     run,
 )
@@ -136,7 +137,7 @@ class Compose(Deployment):
 
     def check_url(self, node: Node) -> None:
         """Compare the server behind the published port with the container's, which may be on another Docker host."""
-        own = parse_varz(self._execute(node, "health", f"http://127.0.0.1:{MONITORING_PORT}/varz"))
+        own = parse_varz(self._execute(node, PRODUCT, "health", f"http://127.0.0.1:{MONITORING_PORT}/varz"))
         if own.get("server_id") != (varz := fetch_varz(node))["server_id"]:
             raise mismatch(node, varz)
 
@@ -160,7 +161,7 @@ class Compose(Deployment):
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
         """Run `natsfleet admin` in the container. An earlier release takes the system credentials from its environment."""
-        return self._execute(node, "admin", *arguments)
+        return self._execute(node, *admin_command(PRODUCT, arguments))
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret` like the service that generates the secrets, because only that may write them."""
@@ -224,9 +225,9 @@ class Compose(Deployment):
             return ""
         return "its log ends with:\n" + self._project.compose("logs", "--no-color", f"--tail={LOG_LINES}", *exited)
 
-    def _execute(self, node: Node, *arguments: str) -> str:
+    def _execute(self, node: Node, *command: str) -> str:
         container = self._container(node.handle)["Id"]
-        return run("docker", "exec", f"--env={LOCAL_NODE_VARIABLE}=*", container, PRODUCT, *arguments)
+        return run("docker", "exec", f"--env={LOCAL_NODE_VARIABLE}=*", container, *command)
 
     def _read_running(self, containers: Mapping[str, Container], node: Node | None = None) -> dict[str, Service]:
         """Return the definitions of one node's containers, or of all nodes and the services that prepare them."""

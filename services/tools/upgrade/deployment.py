@@ -13,6 +13,7 @@ from services.shared.client.errors import CommandError
 from services.tools.upgrade.risks import Risk
 
 COMMAND_TIMEOUT_S: Final = 600.0
+CHECK_TIMEOUT_S: Final = 20
 LOCAL_NODE_VARIABLE: Final = "NATSFLEET_LOCAL_NODE"
 """Makes `natsfleet admin` use a node's maintenance socket. Earlier releases ignore it, and use the client port."""
 
@@ -124,6 +125,12 @@ class Deployment(ABC):
 def names_config(arguments: Sequence[str]) -> bool:
     """Return whether a server's arguments name a configuration file, without which `-t` has nothing to check."""
     return any(word.startswith("-") and word.lstrip("-").partition("=")[0] in ("c", "config") for word in arguments)
+
+
+def admin_command(program: str, arguments: Sequence[str]) -> list[str]:
+    """Return the command line of `natsfleet admin`. In release 0.2.0, `check` hangs after a failed TLS handshake."""
+    deadline = ["timeout", str(CHECK_TIMEOUT_S)] if arguments[0] == "check" else []
+    return [*deadline, program, "admin", *arguments]
 
 
 def run(

@@ -21,6 +21,7 @@ from services.tools.upgrade.deployment import (
     LOCAL_NODE_VARIABLE,
     Deployment,
     Node,
+    admin_command,
     names_config,
     run,
 )
@@ -88,7 +89,7 @@ class Processes(Deployment):
         """Run `natsfleet admin`. An earlier release takes this shell's NATS variables, falling back to the node's."""
         launch = self._launch(node)
         environment = launch["environment"] | dict(os.environ) | {LOCAL_NODE_VARIABLE: str(_read_pid(node))}
-        return run(launch["build"], "admin", *arguments, environment=environment)
+        return run(*admin_command(launch["build"], arguments), environment=environment)
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
         """Run `natsfleet secret`."""

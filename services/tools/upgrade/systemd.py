@@ -11,7 +11,7 @@ from typing import Final
 
 from services.shared.client.errors import CommandError
 from services.shared.telemetry.release import PRODUCT, SERVER_PROGRAM
-from services.tools.upgrade.deployment import LOCAL_NODE_VARIABLE, Deployment, Node, names_config, run
+from services.tools.upgrade.deployment import LOCAL_NODE_VARIABLE, Deployment, Node, admin_command, names_config, run
 from services.tools.upgrade.identity import check_owner, parse_listeners
 
 _RUN_AS_PROCESS: Final = """
@@ -101,7 +101,7 @@ class Systemd(Deployment):
         # Use stdin, since NATS_URL may hold a password and arguments are visible to other users.
         script = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
         return self._run(
-            node, "sh", stdin=script + shlex.join([f"{self._link(node)}/bin/natsfleet", "admin", *arguments])
+            node, "sh", stdin=script + shlex.join(admin_command(f"{self._link(node)}/bin/natsfleet", arguments))
         )
 
     def secret(self, node: Node, build: str, arguments: Sequence[str], *, stdin: str) -> str:
