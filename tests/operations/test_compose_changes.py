@@ -220,7 +220,7 @@ def test_secret_is_replaced_rolled_back_and_retired(checkout, name):
             assert "still log in with the other password: 'edge'" in project.rolling_upgrade(
                 "--retire-secret=edge", fails=True
             )
-            project.compose("restart", "edge")
+            project.compose("exec", "-T", "edge", "natsfleet", "admin", "reload")
             eventually_blocking(lambda: any("edge-" in get_page(port, "/leafz?auth=1").text for port in MONITORS))
         project.rolling_upgrade(f"--retire-secret={name}")
         assert is_accepted(file.read_text().strip()) and not is_accepted(first)
