@@ -9,7 +9,6 @@ import os
 import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import trio
 
@@ -28,9 +27,7 @@ DELAY_MAX_S = 0.5
 
 def router_pid(server: Server) -> int:
     """Return the router's PID, which is also the ID of its Python thread."""
-    names = {pid: Path(f"/proc/{pid}/comm").read_text().strip() for pid in server.descendants()}
-    (router,) = [pid for pid, name in names.items() if name == "nf-router"]
-    return router
+    return server.role_pid("nf-router")
 
 
 @asynccontextmanager

@@ -27,13 +27,7 @@ def config(folder: Path) -> str:
 
 def role_pid(server: Server) -> int:
     """Return the PID of the JetStream role, or 0 if it is not running."""
-    for pid in server.descendants():
-        try:
-            if Path(f"/proc/{pid}/comm").read_text().strip() == ROLE:
-                return pid
-        except FileNotFoundError:
-            continue
-    return 0
+    return server.find_role_pid(ROLE) or 0
 
 
 class Publisher:

@@ -49,4 +49,7 @@ def cpu_ticks(pid: int) -> int:
 def are_stopped(pids: list[int]) -> bool:
     """Return whether SIGSTOP has reached every thread of these processes. On a busy machine they run on for a moment."""
     threads = [thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()]
-    return all((thread / "stat").read_text().rpartition(") ")[2].startswith("T") for thread in threads)
+    try:
+        return all((thread / "stat").read_text().rpartition(") ")[2].startswith("T") for thread in threads)
+    except (FileNotFoundError, ProcessLookupError):  # A thread has ended, so its process was still running.
+        return False

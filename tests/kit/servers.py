@@ -258,13 +258,19 @@ class Server:
                 raise ServerError(f"{self.kind.value} server left processes {remaining} behind:\n{self.log_text()}")
             time.sleep(POLL_S)
 
-    def role_pid(self, name: str) -> int:
-        """Return the pid of the process with this name in `ps`, such as `nf-router`."""
+    def find_role_pid(self, name: str) -> int | None:
+        """Return the pid of the process with this name in `ps`, such as `nf-router`, or None if it is not running."""
         for pid in self.descendants():
-            with suppress(FileNotFoundError, ProcessLookupError):
+            with suppress(FileNotFoundError, ProcessLookupError):  # It can exit before the open or before the read.
                 if Path(f"/proc/{pid}/comm").read_text().strip() == name:
                     return pid
-        raise ServerError(f"no process named {name}:\n{self.log_text()}")
+        return None
+
+    def role_pid(self, name: str) -> int:
+        """Return the pid of a process that must be running."""
+        if (pid := self.find_role_pid(name)) is None:
+            raise ServerError(f"no process named {name}:\n{self.log_text()}")
+        return pid
 
     def descendants(self) -> list[int]:
         """Return the pids of the server's running processes."""

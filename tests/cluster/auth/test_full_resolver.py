@@ -114,8 +114,7 @@ async def test_accounts_survive_resolver_restart() -> None:
     async with running_server(ServerKind.NATSFLEET, config=CONFIG) as server, raw_client(server) as client:
         system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
         assert "data" in (await system.request(UPDATE, account_jwt(account, OPERATOR).encode())).json()
-        (resolver,) = (pid for pid in server.descendants() if Path(f"/proc/{pid}/comm").read_text() == "nf-resolver\n")
-        os.kill(resolver, signal.SIGKILL)
+        os.kill(server.role_pid("nf-resolver"), signal.SIGKILL)
 
         async def is_responding() -> bool:
             """Requests sent while the resolver is down are lost."""

@@ -7,7 +7,6 @@ import os
 import signal
 import ssl
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,19 +22,8 @@ OURS = ServerKind.NATSFLEET
 CLIENTS = 1_200
 
 
-def role_pid(server: Server, role: str) -> int:
-    """Return the PID of `role`. Fail if it is not running."""
-    for pid in server.descendants():
-        if Path(f"/proc/{pid}/comm").read_text().strip() == f"nf-{role}":
-            return pid
-    raise AssertionError(f"no {role} among the processes of the node")
-
-
 async def has_restarted(server: Server, role: str, *, old_pid: int) -> bool:
-    try:
-        return role_pid(server, role) != old_pid
-    except (AssertionError, FileNotFoundError):
-        return False
+    return server.find_role_pid(f"nf-{role}") not in (None, old_pid)
 
 
 async def send_raw(server: Server, data: bytes) -> bytes:
@@ -60,8 +48,7 @@ async def test_varz_is_available_at_startup() -> None:
 
 async def test_monitor_is_not_started_without_port() -> None:
     async with running_server(OURS) as server:
-        with pytest.raises(AssertionError):
-            role_pid(server, "monitor")
+        assert server.find_role_pid("nf-monitor") is None
 
 
 async def test_requests_are_counted_per_endpoint() -> None:
@@ -157,18 +144,18 @@ async def test_reload_rotates_certificate(authority: CertificateAuthority) -> No
 async def test_monitor_survives_router_restart() -> None:
     async with running_server(OURS, monitoring=True) as server:
         assert (await get(server, "/healthz")).status == 200
-        monitor, router = role_pid(server, "monitor"), role_pid(server, "router")
+        monitor, router = server.role_pid("nf-monitor"), server.role_pid("nf-router")
         os.kill(router, signal.SIGKILL)
         await eventually(lambda: has_restarted(server, "router", old_pid=router))
         assert (await get(server, "/varz")).status == 200
-        assert role_pid(server, "monitor") == monitor
+        assert server.role_pid("nf-monitor") == monitor
 
 
 async def test_clients_survive_monitor_restart() -> None:
     async with running_server(OURS, monitoring=True) as server, raw_client(server) as client:
         await client.connect(name="stays")
         await get(server, "/varz")
-        monitor = role_pid(server, "monitor")
+        monitor = server.role_pid("nf-monitor")
         os.kill(monitor, signal.SIGKILL)
         await eventually(lambda: has_restarted(server, "monitor", old_pid=monitor))
         connections = (await get(server, "/connz")).json()["connections"]
@@ -239,7 +226,7 @@ async def test_concurrent_requests() -> None:
 
 async def test_malformed_requests_do_not_crash_roles() -> None:
     async with running_server(OURS, monitoring=True) as server:
-        router, monitor = role_pid(server, "router"), role_pid(server, "monitor")
+        router, monitor = server.role_pid("nf-router"), server.role_pid("nf-monitor")
         for data in (b"\x00" * 1000, b"GET /" + b"a" * 100_000, b"GET /varz HTTP/9.9\r\n\r\n", b"\x16\x03\x01\x02\x00"):
             await send_raw(server, data)
         queries = (
@@ -250,5 +237,5 @@ async def test_malformed_requests_do_not_crash_roles() -> None:
         )
         for path in queries:
             assert (await get(server, path)).status in (200, 400)
-        assert (role_pid(server, "router"), role_pid(server, "monitor")) == (router, monitor)
+        assert (server.role_pid("nf-router"), server.role_pid("nf-monitor")) == (router, monitor)
         assert (await get(server, "/healthz")).status == 200

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-from pathlib import Path
 from typing import Any
 
 import httpx
@@ -105,12 +104,11 @@ class Member:
     def kill_router(self) -> bool:
         """Kill the natsfleet router, which the supervisor then restarts. Return whether one was found."""
         assert self.server is not None
-        for pid in self.server.descendants():
-            if "nf-router" in Path(f"/proc/{pid}/comm").read_text():
-                self.mark_down()
-                os.kill(pid, signal.SIGKILL)
-                return True
-        return False
+        if (pid := self.server.find_role_pid("nf-router")) is None:
+            return False
+        self.mark_down()
+        os.kill(pid, signal.SIGKILL)
+        return True
 
     async def pause(self, seconds: float) -> None:
         """Suspend all the server's processes for `seconds`, leaving its connections open."""
