@@ -46,6 +46,7 @@ SCALARS = {
 WRAPPERS = ("Box", "Arc", "In", "Out", "Py", "PyRefMut", "Bound", "PyResult", "Result")
 FOREIGN = {
     "CloseReason": ("services.shared.wire.close_reasons", "CloseReason"),
+    "EncodedJson": ("msgspec", "Raw"),
     "Permissions": (f"{PACKAGE}.native", "CompiledPermissions"),
     "SavedPosition": (f"{PACKAGE}.native", "ConsumerPosition"),
     "Value": (f"{PACKAGE}.documents", "SourceJson"),

@@ -287,7 +287,7 @@ def build_api(core: Core) -> Api:
         ClusterHandlers(
             core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
         ),
-        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
+        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings, core.meta.machine),
         ImportHandler(store, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),

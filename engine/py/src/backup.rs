@@ -65,6 +65,16 @@ impl ToPy for SavedPosition {
     }
 }
 
+/// Takes the JSON of a consumer in a backup. Returns that of its configuration, and then of each part of its position.
+/// Other threads run meanwhile. Raises ValueError for invalid input.
+#[pyfunction]
+fn split_consumer(py: Python<'_>, json: &[u8]) -> PyResult<Vec<Py<PyBytes>>> {
+    let parts = py
+        .detach(|| backup::split_consumer(json))
+        .map_err(|error| PyValueError::new_err(format!("a consumer is invalid: {error}")))?;
+    Ok(parts.into_iter().map(|part| PyBytes::new(py, &py.detach(|| part)).unbind()).collect())
+}
+
 /// A set of stream sequences that grows at its end. The methods that add raise ValueError for invalid input.
 #[pyclass]
 struct SequenceSet(backup::Sequences);
@@ -135,6 +145,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<FileStoreReader>()?;
     module.add_class::<ConsumerPosition>()?;
     module.add_class::<SequenceSet>()?;
+    module.add_function(wrap_pyfunction!(split_consumer, module)?)?;
     module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;
     module.add_function(wrap_pyfunction!(drop_origin_identities, module)?)?;
     module.add_function(wrap_pyfunction!(join_entries, module)?)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::subjects::permissions::Permissions;
-use natsfleet_streams::api::{ConsumerConfig, ConsumerState, StreamConfig};
+use natsfleet_streams::api::{ConsumerConfig, ConsumerState, EncodedJson, StreamConfig};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
@@ -218,6 +218,13 @@ impl<K: ToPy, V: ToPy> ToPy for BTreeMap<K, V> {
         let map = PyDict::new(py);
         self.iter().try_for_each(|(key, value)| map.set_item(Out(key), Out(value)))?;
         Ok(map.into_any())
+    }
+}
+
+impl ToPy for EncodedJson {
+    fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> {
+        static CLASS: pyo3::sync::PyOnceLock<Py<pyo3::types::PyType>> = pyo3::sync::PyOnceLock::new();
+        CLASS.import(py, "msgspec", "Raw")?.call1((self.0.to_py(py)?,))
     }
 }
 

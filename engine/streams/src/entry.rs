@@ -124,6 +124,9 @@ impl EntryBuilder {
     }
 }
 
+/// The kind and the length that precede the body of a record.
+pub(crate) const RECORD_HEADER_BYTES: usize = 5;
+
 /// Writes one record; `body` appends its bytes.
 pub(crate) fn push_record(out: &mut Vec<u8>, kind: RecordKind, body: impl FnOnce(&mut Vec<u8>)) {
     out.push(kind as u8);
@@ -162,6 +165,13 @@ pub fn is_supported(data: &[u8]) -> bool {
 
 /// The records of an entry, in order.
 pub(crate) struct Records<'a>(Reader<'a>);
+
+impl Records<'_> {
+    /// Skips records of this total size.
+    pub(crate) fn after(self, bytes: usize) -> Self {
+        Self(Reader(self.0 .0.get(bytes..).unwrap_or_default()))
+    }
+}
 
 impl<'a> Iterator for Records<'a> {
     type Item = (RecordKind, &'a [u8]);
@@ -212,6 +222,11 @@ impl<'a> InboundMessages<'a> {
     /// Iterates over `run`, which must start at a record boundary.
     pub fn new(run: &'a [u8]) -> Self {
         Self(Reader(run))
+    }
+
+    /// Returns the size of the records that are left.
+    pub(crate) fn remaining_bytes(&self) -> usize {
+        self.0 .0.len()
     }
 }
 

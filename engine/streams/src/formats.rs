@@ -14,7 +14,7 @@ pub enum Format {
     V2 = 2,
     /// Adds consumers that are ordered by key. Stored format 6 changes only files, and uses this version too.
     V5 = 5,
-    /// A full `discard: new` stream accepts a delete or purge marker that makes room.
+    /// A full `discard: new` stream accepts a delete or purge marker that makes room, and a position can have parts.
     V7 = 7,
 }
 

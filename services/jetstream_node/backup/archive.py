@@ -62,15 +62,16 @@ def read_varints(data: bytes | bytearray) -> Iterator[Varint]:
             raise ValueError("a varint in the archive exceeds 64 bits")
 
 
-def read_entry(data: bytes | bytearray) -> Entry | None:
-    """Decode the first entry, or return None if it is incomplete."""
+def read_entry(data: bytes | bytearray, *, allows_partial: bool = False) -> Entry | None:
+    """Decode the first entry, or return None if it is incomplete. With `allows_partial`, its payload may be cut off."""
     header = list(islice(read_varints(data), len(END)))
     if len(header) < len(END):
         return None
     name_bytes, _, seq, header_bytes, payload_bytes = (number.value for number in header)
     offset = header[-1].end
-    end = offset + name_bytes + header_bytes + payload_bytes
-    if end > len(data):
+    start = offset + name_bytes + header_bytes
+    end = start + payload_bytes
+    if (start if allows_partial else end) > len(data):
         return None
     name = bytes(data[offset : offset + name_bytes]).decode(errors="replace")
-    return Entry(name=name, seq=seq, payload=bytes(data[end - payload_bytes : end]), size=end)
+    return Entry(name=name, seq=seq, payload=bytes(data[start:end]), size=end)

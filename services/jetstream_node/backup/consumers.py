@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 import msgspec
@@ -17,13 +17,18 @@ from services.jetstream_node.schema.errors import invalid_json
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.engine import commands
 from services.shared.engine.documents import ConsumerConfigJson, ConsumerStateJson
+from services.shared.engine.native import split_consumer
 from services.shared.engine.queries import ConsumerBackup, StreamState
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import Sequence, SequencePair
 from services.shared.wire.json_text import encode_json
+from services.shared.wire.untrusted_json import decode_json
 
+PARTS_FORMAT: Final = 7
+"""The first stored format in which a position can be restored in parts."""
+_SPLIT_FROM_BYTES: Final = 128 << 10
 _STATE_FILE_HEADER: Final = bytes((22, 2))
 
 
@@ -57,6 +62,21 @@ class SavedConsumer(msgspec.Struct, frozen=True):
 
     config: JsonObject
     state: ConsumerState
+
+
+class SplitConsumer(SavedConsumer, frozen=True):
+    """A consumer with many pending messages. `state` has the first of them, and each of `later_parts` the next ones."""
+
+    later_parts: list[bytes]
+
+
+def decode_saved_consumer(data: bytes, *, may_split: bool) -> SavedConsumer:
+    """Decode a consumer of a backup. Raise ValueError if it is invalid."""
+    if may_split and len(data) > _SPLIT_FROM_BYTES:
+        config, first, *later = split_consumer(data)
+        if later:
+            return SplitConsumer(decode_json(config, JsonObject), decode_json(first, ConsumerState), later)
+    return decode_json(data, SavedConsumer)
 
 
 def decode_state_file(data: bytes) -> ConsumerState:
@@ -138,21 +158,40 @@ def build_position_step(name: str, state: ConsumerState) -> PositionStep:
     return PositionStep(name, msgspec.to_builtins(state.resolve(), str_keys=True))
 
 
+def _build_position_steps(name: str, saved: SavedConsumer) -> Iterator[PositionStep]:
+    first = build_position_step(name, saved.state)
+    if not isinstance(saved, SplitConsumer):
+        yield first
+        return
+    yield PositionStep(name, {**first.state, "part": "first"})
+    for number, part in enumerate(saved.later_parts, 1):
+        try:
+            state = build_position_step(name, decode_json(part, ConsumerState)).state
+        except ValueError as error:
+            raise invalid_json(str(error)) from None
+        yield PositionStep(name, {**state, "part": "last" if number == len(saved.later_parts) else "middle"})
+
+
+def decode_configs(consumers: Iterable[tuple[str, SavedConsumer]]) -> dict[str, ConsumerConfig]:
+    """Return the configurations by name, without the temporary consumers of mirrors and sources. May raise ApiError."""
+    try:
+        configs = {name: from_json(saved.config, ConsumerConfig) for name, saved in consumers}
+    except ValueError as error:
+        raise invalid_json(str(error)) from None
+    return {name: config for name, config in configs.items() if not config.direct}
+
+
 def build_restore_steps(
-    consumers: Mapping[str, SavedConsumer], stream: StreamConfig, *, now: str
+    consumers: Mapping[str, SavedConsumer], configs: Mapping[str, ConsumerConfig], stream: StreamConfig, *, now: str
 ) -> Iterator[RestoreStep]:
-    """Yield the steps that restore consumers.
+    """Yield the steps that restore consumers. `configs` is from `decode_configs`.
 
     All consumers are first created at the start of the stream, so that an interest stream retains every message.
     """
-    try:
-        configs = {name: from_json(saved.config, ConsumerConfig) for name, saved in consumers.items()}
-    except ValueError as error:
-        raise invalid_json(str(error)) from None
-    configs = adapt_consumers({name: config for name, config in configs.items() if not config.direct}, stream)
+    configs = adapt_consumers(configs, stream)
     for name, config in configs.items():
         from_start = replace(config, deliver_policy="all", opt_start_time="", inactive_threshold=0)
         yield CreateStep(name, from_start, now)
     for name, config in configs.items():
-        yield build_position_step(name, consumers[name].state)
+        yield from _build_position_steps(name, consumers[name])
         yield CreateStep(name, config, now)

@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, decode_state_file
+from services.jetstream_node.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
 from services.shared.engine.archives import Summary
 from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
 from services.shared.wire.go_json.fields import JsonObject
@@ -79,26 +79,42 @@ class _Decompressor(io.RawIOBase):
         return count
 
 
-def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
-    """Open a backup in either format. `bounds` comes from the stream state saved with it."""
+def open_backup(file: IO[bytes], bounds: StreamBounds, *, may_split: bool = False) -> Backup:
+    """Open a backup in either format. `bounds` comes from the stream state saved with it.
+
+    With `may_split`, a consumer with many pending messages becomes a `SplitConsumer`.
+    """
     plain = io.BufferedReader(_Decompressor(file))
     if plain.read(len(MAGIC)) != MAGIC:
-        return _open_tar(file, bounds)
+        return _open_tar(file, bounds, may_split=may_split)
     chunks, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
     for chunk in chunks:
         buffer += chunk
-        while (entry := read_entry(buffer)) is not None:
+        while (entry := read_entry(buffer, allows_partial=True)) is not None:
             if entry.seq or not entry.name:
                 return Backup(bounds, consumers, chain([bytes(buffer)], chunks))
+            _check_entry_size(entry.size)
+            payload = _complete_payload(entry.payload, plain, missing_bytes=entry.size - len(buffer))
             if entry.name == STATE:
-                bounds = decode_json(entry.payload, StreamBounds)
+                bounds = decode_json(payload, StreamBounds)
             elif entry.name.startswith(CONSUMERS):
-                consumers[entry.name.removeprefix(CONSUMERS)] = decode_json(entry.payload, SavedConsumer)
+                consumers[entry.name.removeprefix(CONSUMERS)] = decode_saved_consumer(payload, may_split=may_split)
             else:
                 raise ValueError(f"the archive has an unknown entry {entry.name[:100]!r}")
             del buffer[: entry.size]
         _check_entry_size(len(buffer))
     raise ValueError("unexpected EOF")
+
+
+def _complete_payload(start: bytes, plain: IO[bytes], *, missing_bytes: int) -> bytes:
+    """Read the rest of a payload. Unlike the copy of a buffer, `bytes.join` lets other threads run."""
+    parts = [start]
+    while missing_bytes > 0:
+        if not (part := plain.read(min(missing_bytes, BATCH_BYTES))):
+            raise ValueError("unexpected EOF")
+        parts.append(part)
+        missing_bytes -= len(part)
+    return b"".join(parts)
 
 
 def rewrite_messages(source: IO[bytes], target: IO[bytes], rewrite: Callable[[bytes], bytes]) -> None:
@@ -139,7 +155,7 @@ def _check_entry_size(size: int) -> None:
         raise ValueError(f"the archive has an entry above {ENTRY_BYTES_MAX >> 20} MiB")
 
 
-def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
+def _open_tar(file: IO[bytes], bounds: StreamBounds, *, may_split: bool) -> Backup:
     store, configs, states = FileStoreReader(bounds.first_seq), {}, {}
     for path, content in _tar_members(file):
         match path:
@@ -159,6 +175,10 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
         raise ValueError(f"the backup lacks files of consumer {min(configs.keys() ^ states.keys())!r}")
     blocks = (store.convert(content) for path, content in _tar_members(file) if path[-1].endswith(".blk"))
     consumers = {name: SavedConsumer(config, states[name]) for name, config in configs.items()}
+    if may_split:
+        consumers = {
+            name: decode_saved_consumer(msgspec.json.encode(saved), may_split=True) for name, saved in consumers.items()
+        }
     return Backup(
         StreamBounds(bounds.first_seq, max(bounds.last_seq, store.last_seq())), consumers, chain(blocks, [END])
     )

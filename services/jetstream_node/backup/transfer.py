@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import IO, Final
 
 import msgspec
@@ -12,7 +12,7 @@ import trio
 
 from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumer_reader import read_saved_consumers
-from services.jetstream_node.backup.consumers import encode_archive_head
+from services.jetstream_node.backup.consumers import SavedConsumer, SplitConsumer, encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError, as_api_error
@@ -28,6 +28,7 @@ from services.shared.engine.messages import Subscription
 from services.shared.engine.native import S2Session
 from services.shared.engine.operations import Archive
 from services.shared.engine.queries import StreamState
+from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -255,15 +256,17 @@ class BackupTransfers:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
 
-    async def load(self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object) -> Backup:
+    async def load(
+        self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object, *, may_split: bool
+    ) -> Backup:
         """Pass a backup's messages to `store`, and return it for the rest of its content.
 
         `state` comes from the request. Raise ApiError on failure.
         """
         try:
-            backup = await trio.to_thread.run_sync(open_backup, spool, msgspec.convert(state or {}, StreamBounds))
-            for consumer in backup.consumers.items():
-                check_batch_size(len(msgspec.json.encode(consumer)), max_payload=self._max_payload)
+            bounds = msgspec.convert(state or {}, StreamBounds)
+            backup = await trio.to_thread.run_sync(lambda: open_backup(spool, bounds, may_split=may_split))
+            await for_each_batch(list(backup.consumers.values()), self._check_sizes)
             reader = split_batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
                 check_batch_size(len(batch.entries), max_payload=self._max_payload)
@@ -273,3 +276,9 @@ class BackupTransfers:
         if backup.bounds.last_seq:
             await store(encode_entry("", b"", seq=backup.bounds.last_seq))
         return backup
+
+    def _check_sizes(self, consumers: Sequence[SavedConsumer]) -> None:
+        for saved in consumers:
+            later_sizes = map(len, saved.later_parts if isinstance(saved, SplitConsumer) else ())
+            size = max([len(msgspec.json.encode([saved.config, saved.state])), *later_sizes])
+            check_batch_size(size, max_payload=self._max_payload)

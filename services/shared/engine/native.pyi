@@ -78,6 +78,7 @@ __all__ = [
     "set_parent_death_signal",
     "set_process_name",
     "spki_sha256",
+    "split_consumer",
     "summarize_entries",
 ]
 
@@ -589,6 +590,11 @@ class WebsocketSession:
         """Pushes decoded bytes back for the next read."""
     def frame(self, data: bytes) -> bytes:
         """Encodes `data` as frames. Empty input gives empty output."""
+
+def split_consumer(json: bytes) -> list[bytes]:
+    """Takes the JSON of a consumer in a backup. Returns that of its configuration, and then of each part of its position.
+    Other threads run meanwhile. Raises ValueError for invalid input.
+    """
 
 def summarize_entries(entries: bytes, *, after: int = ...) -> Summary:
     """Summarizes the messages with a sequence above `after`."""

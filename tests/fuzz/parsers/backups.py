@@ -14,7 +14,12 @@ import msgspec
 
 from services.jetstream_node.api.handlers.stream_import import ImportBatch, decode_import
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, build_position_step, build_restore_steps
+from services.jetstream_node.backup.consumers import (
+    SavedConsumer,
+    build_position_step,
+    build_restore_steps,
+    decode_configs,
+)
 from services.jetstream_node.backup.loader import find_source_positions
 from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError
@@ -90,7 +95,7 @@ def build_parsers(stack: ExitStack) -> Iterator[Parser[Any]]:
     def restore_consumers(consumers: dict[str, SavedConsumer]) -> None:
         store.replace_stream(STREAM)
         with suppress(ApiError):  # The restore fails with this error.
-            for command in build_restore_steps(consumers, STREAM, now=TIME):
+            for command in build_restore_steps(consumers, decode_configs(consumers.items()), STREAM, now=TIME):
                 store.call(command)
 
     backup = partial(Parser, errors=(ValueError, OSError), use=restore_consumers, gate_cases=200)

@@ -25,8 +25,10 @@ const INTERVAL_BYTES_MAX: u64 = 32 << 20;
 const COST_MULTIPLE: u64 = 4;
 /// A smaller checkpoint is worth writing for any space that it frees.
 const CHEAP_BYTES: u64 = 1 << 20;
-/// The worker waits for a stream's checkpoint once this many intervals were logged since it started.
+/// A stream waits for its checkpoint once this many intervals were logged since that started.
 const OVERDUE_INTERVALS: u64 = 4;
+/// If it has waited this long, the disk may hang. The worker then waits too, so that other nodes take over its groups.
+const OVERDUE_NS_MAX: u64 = 10_000_000_000;
 /// Queued checkpoints wait while this many are being written.
 const RUNNING_MAX: usize = 16;
 /// Interval of the checks for whether they have ended.
@@ -56,6 +58,8 @@ pub(crate) struct Checkpoints {
     queued: BTreeSet<u32>,
     /// Groups whose checkpoint is being written.
     running: BTreeMap<u32, Rounds>,
+    /// Streams that wait for their checkpoint, and since when.
+    overdue: BTreeMap<u32, u64>,
     /// Streams whose checkpoint failed and is tried again.
     failed: BTreeSet<u32>,
     /// Streams whose files still hold removed messages.
@@ -84,6 +88,7 @@ impl Checkpoints {
         Self {
             queued: BTreeSet::new(),
             running: BTreeMap::new(),
+            overdue: BTreeMap::new(),
             failed: BTreeSet::new(),
             with_garbage: BTreeSet::new(),
             erased: BTreeMap::new(),
@@ -159,9 +164,12 @@ impl Checkpoints {
         self.on_changed(group);
         let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
         let interval = interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE);
-        let intervals = if replica.stream().is_checkpointing() { OVERDUE_INTERVALS } else { 1 };
-        if logged_bytes >= interval * intervals {
-            self.finish(raft, replicas, group, true);
+        if replica.stream().is_checkpointing() {
+            if logged_bytes >= interval * OVERDUE_INTERVALS {
+                self.overdue.entry(group).or_insert(self.clock.elapsed_ns());
+                replicas.set_held(group, true);
+            }
+        } else if logged_bytes >= interval {
             self.start(raft, replicas, group, Rounds::One);
         }
     }
@@ -246,8 +254,15 @@ impl Checkpoints {
     /// Handles the background checkpoints and rewrites that have ended. With `wait`, that is all that were running.
     pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
         for group in self.running.keys().copied().collect::<Vec<_>>() {
-            self.finish(raft, replicas, group, wait);
+            let is_hung =
+                self.overdue.get(&group).is_some_and(|since_ns| self.clock.elapsed_ns() > since_ns + OVERDUE_NS_MAX);
+            self.finish(raft, replicas, group, wait || is_hung);
         }
+        self.overdue.retain(|group, _| {
+            let is_running = self.running.contains_key(group);
+            replicas.set_held(*group, is_running);
+            is_running
+        });
         self.rewrites.finish_running(replicas, wait, self.clock.elapsed_ns());
     }
 
@@ -264,7 +279,6 @@ impl Checkpoints {
     /// Starts rewrites, and queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
     pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &mut Replicas, all_open: bool) {
         let now_ns = self.clock.elapsed_ns();
-        self.finish_running(raft, replicas, false);
         if self.has_work && now_ns >= self.due_ns {
             self.due_ns = now_ns + RECLAIM_NS;
             self.reclaim(raft, replicas, all_open, now_ns);

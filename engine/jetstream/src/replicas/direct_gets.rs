@@ -1,7 +1,7 @@
 //! Holds direct gets until Raft confirms that the local replica is current (ADR-0031).
 //!
 //! A short request can have a large answer, so requests also wait while the router has not taken the earlier answers.
-//! It can also need the disk, so each stream's requests take a bounded time per iteration.
+//! Each stream's requests take a bounded time per iteration.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -313,7 +313,9 @@ impl Responder {
             while effects.outgoing.len() - start < room && self.clock.elapsed_ns() < end_ns {
                 if stream.is_reading() && !is_refusal {
                     // The output of a long read is not counted, so the next request waits until the router has taken it.
-                    self.output.by_group.insert(group, STREAM_OUTPUT_BYTES);
+                    self.output
+                        .by_group
+                        .extend((!stream.store().awaits_disk()).then_some((group, STREAM_OUTPUT_BYTES)));
                     break;
                 }
                 let unanswered = rest;

@@ -11,7 +11,7 @@ use natsfleet_streams::stream::ApiError;
 use crate::clock::Clock;
 use crate::exchange::events::{unavailable, EventQueue};
 use crate::exchange::Exchange;
-use crate::replicas::replica::{Replica, Sealed};
+use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::replicas::tasks::Entry;
 use crate::storage::wal::Raft;
@@ -20,6 +20,8 @@ use crate::storage::wal::Raft;
 const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
 /// The lowest threshold. The measure includes the committed entries that a leader keeps cached, so it must exceed those.
 const UNCOMMITTED_BYTES_MIN: usize = 6 << 20;
+/// The publishers of a paused stream are throttled once it has queued this much.
+const PAUSED_BYTES_MAX: usize = 2 << 20;
 /// Interval at which the consumer records of a rejected entry are proposed again.
 const RETRY_NS: u64 = 50_000_000;
 
@@ -70,8 +72,8 @@ impl Proposer {
     }
 
     /// Returns true if a queued entry can be proposed now.
-    pub(crate) fn has_work(&self, raft: &Raft) -> bool {
-        self.backlogged.iter().any(|&group| self.can_propose(raft, group))
+    pub(crate) fn has_work(&self, raft: &Raft, replicas: &Replicas) -> bool {
+        self.backlogged.iter().any(|&group| self.can_propose(raft, group) && !replicas.is_paused(group))
     }
 
     /// Returns when `propose_all` must run again if no input arrives.
@@ -95,24 +97,22 @@ impl Proposer {
 
     /// Proposes a stream's pending entry.
     pub(crate) fn propose(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
-        match replicas.get_mut(group).and_then(|replica| replica.seal_entry(self.format)) {
-            Some(Sealed::Queued) => self.propose_queued(raft, replicas, group),
-            Some(Sealed::InMemory { index, data }) => {
-                replicas.queue_entry(group, Entry { index, data: Arc::new(data) })
-            }
-            None => {}
-        }
+        replicas.get_mut(group).into_iter().for_each(|replica| replica.seal_entry(self.format));
+        self.propose_queued(raft, replicas, group);
     }
 
-    /// Proposes a stream's queued entries in order while its group has capacity and the stream is not busy.
+    /// Proposes a stream's queued entries in order while its group has capacity and the stream is not paused.
     fn propose_queued(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
         while replicas.get(group).is_some_and(Replica::has_queued) {
-            if !self.can_propose(raft, group) || replicas.is_busy(group) {
+            if !self.can_propose(raft, group) || replicas.is_paused(group) {
                 self.backlogged.insert(group);
                 return;
             }
-            if let Some(entry) = replicas.get_mut(group).and_then(Replica::pop_queued) {
-                self.append(raft, replicas, group, entry);
+            let Some(replica) = replicas.get_mut(group) else { return };
+            let Some(entry) = replica.pop_queued() else { return };
+            match replica.next_memory_index() {
+                Some(index) => replicas.queue_entry(group, Entry { index, data: Arc::new(entry) }),
+                None => self.append(raft, replicas, group, entry),
             }
         }
     }
@@ -125,9 +125,10 @@ impl Proposer {
         for group in std::mem::take(&mut self.backlogged) {
             self.propose_queued(raft, replicas, group);
         }
-        let streams = self.backlogged.iter().filter_map(|&group| replicas.get(group));
-        let bytes = streams.map(Replica::queued_bytes).sum();
-        if self.exchange.set_queued(&self.backlogged, bytes) {
+        let queued_bytes = |&group: &u32| replicas.get(group).map_or(0, Replica::queued_bytes);
+        let is_throttled = |group: &u32| !self.can_propose(raft, *group) || queued_bytes(group) > PAUSED_BYTES_MAX;
+        let throttled = self.backlogged.iter().copied().filter(is_throttled).collect();
+        if self.exchange.set_queued(&throttled, self.backlogged.iter().map(queued_bytes).sum()) {
             self.exchange.wake_forwarder();
         }
     }

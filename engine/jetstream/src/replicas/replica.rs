@@ -136,10 +136,10 @@ impl Replica {
         self.entry.get_or_insert_with(start)
     }
 
-    /// Completes the entry under construction, unless it is empty.
-    pub(super) fn seal_entry(&mut self, finalized: Format) -> Option<Sealed> {
+    /// Completes and queues the entry under construction, unless it is empty.
+    pub(super) fn seal_entry(&mut self, finalized: Format) {
         let format = finalized.max(self.stream.format());
-        let mut entry = self.entry.take().filter(|entry| !entry.is_empty())?;
+        let Some(mut entry) = self.entry.take().filter(|entry| !entry.is_empty()) else { return };
         if !self.is_in_memory() {
             self.stream.record_outcome(&mut entry);
         }
@@ -147,12 +147,24 @@ impl Replica {
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();
         }
-        if let Some(index) = &mut self.memory_index {
-            *index += 1;
-            return Some(Sealed::InMemory { index: *index, data });
-        }
         self.queued.push_back(data);
-        Some(Sealed::Queued)
+    }
+
+    /// Returns the index for the next entry of a stream that bypasses the WAL.
+    pub(super) fn next_memory_index(&mut self) -> Option<u64> {
+        self.memory_index = self.memory_index.map(|index| index + 1);
+        self.memory_index
+    }
+
+    /// Takes the queued entries, for the replica that replaces this one.
+    pub(crate) fn take_unproposed(&mut self) -> Unproposed {
+        Unproposed { entries: std::mem::take(&mut self.queued), commands: self.take_pending_commands() }
+    }
+
+    /// Queues the entries of the replica that this one has replaced.
+    pub(crate) fn adopt_unproposed(&mut self, Unproposed { entries, commands }: Unproposed) {
+        self.queued.extend(entries);
+        self.pending_commands.extend(commands);
     }
 
     pub(crate) fn has_queued(&self) -> bool {
@@ -263,12 +275,10 @@ impl Replica {
     }
 }
 
-/// Where a completed entry goes next.
-pub(super) enum Sealed {
-    /// It waits in the replica's queue to be proposed.
-    Queued,
-    /// It bypasses the WAL, and the caller applies it.
-    InMemory { index: u64, data: Vec<u8> },
+/// Complete entries that are not in a log, and the request IDs of their commands.
+pub(crate) struct Unproposed {
+    entries: VecDeque<Vec<u8>>,
+    pub commands: BTreeSet<u64>,
 }
 
 pub(crate) enum CheckpointOutcome {

@@ -26,7 +26,7 @@ use crate::clock::Clock;
 use crate::exchange::events::{unavailable, EventQueue};
 use crate::exchange::Exchange;
 use crate::interface::StreamEvent;
-use crate::interface::{ArchiveChunk, OperationReply, Reply, StorageLimits, StreamUsage};
+use crate::interface::{OperationReply, Reply, StorageLimits, StreamUsage};
 use crate::replicas::batch_quota::BatchQuota;
 use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::memory_budget::MemoryBudget;
@@ -42,7 +42,10 @@ use crate::storage::wal::Raft;
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
-/// The streams of one iteration share a step of work, but each gets at least this much.
+/// The work that the streams of one iteration share when they apply entries. It is less than a step, because a replicated
+/// publish to another stream takes about six iterations.
+const APPLY_WORK: u64 = STEP_WORK / 4;
+/// Each stream gets at least this much.
 const SHARE_WORK_MIN: u64 = STEP_WORK / 16;
 
 struct WaitingQuery {
@@ -85,6 +88,8 @@ pub(crate) struct Replicas {
     to_propose: BTreeSet<u32>,
     /// Streams that are in the middle of a long entry or read.
     busy: BTreeMap<u32, OpenQueries>,
+    /// Streams that take no entries until another thread has written their files.
+    held: BTreeSet<u32>,
     /// Streams that must be rebuilt from other replicas.
     damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
@@ -127,6 +132,7 @@ impl Replicas {
             isolated: BTreeSet::new(),
             to_propose: BTreeSet::new(),
             busy: BTreeMap::new(),
+            held: BTreeSet::new(),
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
             advisory_ids: Rng::new(clock.wall_ns() as u64),
@@ -230,9 +236,10 @@ impl Replicas {
         self.get(group).is_none_or(|replica| !replica.stream().needs_repair()) && self.repairing.remove(&group)
     }
 
-    /// Returns true if a stream is busy, awaits a delivery pass or has an entry to propose, or if a response is incomplete.
+    /// Returns true if a busy stream can go on, a stream awaits a delivery pass or has an entry to propose, or a response
+    /// is incomplete.
     pub(crate) fn has_work(&self) -> bool {
-        !self.busy.is_empty()
+        self.busy.keys().any(|&group| self.get(group).is_none_or(|replica| !replica.stream().store().awaits_disk()))
             || !self.touched.is_empty()
             || !self.to_propose.is_empty()
             || self.responses.next_group().is_some()
@@ -369,9 +376,13 @@ impl Replicas {
 
     /// Applies the queued entries, and returns them by stream.
     pub(crate) fn apply_queued(&mut self) -> Vec<Apply> {
-        let work = (STEP_WORK / self.unapplied.len().max(1) as u64).max(SHARE_WORK_MIN);
+        let work = (APPLY_WORK / self.unapplied.len().max(1) as u64).max(SHARE_WORK_MIN);
         let queued = std::mem::take(&mut self.unapplied).into_iter();
-        self.run(queued.map(|(group, entries)| Apply { group, entries, work, digests: Vec::new() }).collect())
+        let task = |(group, entries)| {
+            let backlog_bytes = self.get(group).map_or(0, |replica| replica.stream().backlog_bytes());
+            Apply { group, entries, backlog_bytes, work, digests: Vec::new() }
+        };
+        self.run(queued.map(task).collect())
     }
 
     /// Has the next `apply_queued` do a step of each busy stream.
@@ -403,6 +414,22 @@ impl Replicas {
     /// Returns whether a stream has committed entries that it is still applying.
     pub(crate) fn is_busy(&self, group: u32) -> bool {
         !self.busy.is_empty() && self.get(group).is_some_and(|replica| replica.stream().is_busy())
+    }
+
+    /// Starts or ends a time in which a stream takes no entries.
+    pub(crate) fn set_held(&mut self, group: u32, is_held: bool) {
+        self.held.remove(&group);
+        self.held.extend(is_held.then_some(group));
+    }
+
+    /// Returns whether a stream's further entries must wait, in the leader's queue or in the log.
+    pub(crate) fn is_paused(&self, group: u32) -> bool {
+        self.is_busy(group) || self.held.contains(&group)
+    }
+
+    /// Returns the streams that are paused.
+    pub(crate) fn paused(&self) -> BTreeSet<u32> {
+        self.busy.keys().filter(|&&group| self.is_busy(group)).chain(&self.held).copied().collect()
     }
 
     /// Runs tasks on different streams, in parallel if that is faster, and processes their effects. Returns the tasks of
@@ -496,19 +523,6 @@ impl Replicas {
             }
         }
         found
-    }
-
-    /// Exports messages in backup format.
-    pub(crate) fn archive(&mut self, group: u32, (from, to): (u64, u64), bytes: usize, request_id: u64) {
-        let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
-        let mut data = Vec::with_capacity(bytes);
-        match replica.stream_mut().archive(from, to, bytes, &mut data) {
-            Ok(next_seq) => self.events.reply(request_id, OperationReply::Archive(ArchiveChunk { next_seq, data })),
-            Err(unreadable) => {
-                self.events.respond(request_id, Err(unreadable.into()));
-                self.process_effects(group);
-            }
-        }
     }
 
     /// Imports messages from a backup. The response gives the number of bytes consumed.

@@ -19,7 +19,9 @@ pub(crate) struct Entry {
 pub(crate) struct Apply {
     pub group: u32,
     pub entries: Vec<Entry>,
-    /// The work after which the stream pauses, beyond what entries of this size ordinarily take.
+    /// The size of the entries that earlier steps have left.
+    pub backlog_bytes: usize,
+    /// The work after which the stream pauses.
     pub work: u64,
     /// The digests that the entries have produced.
     pub digests: Vec<Digest>,
@@ -31,13 +33,13 @@ impl Task for Apply {
     }
 
     fn bytes(&self) -> usize {
-        self.entries.iter().map(|entry| entry.data.len()).sum()
+        self.backlog_bytes + self.entries.iter().map(|entry| entry.data.len()).sum::<usize>()
     }
 
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
         let _step = Activity::Apply.enter_for(self.group);
         let stream = replica.stream_mut();
-        let (mut step, mut known) = (stream.store().begin_step(self.work), stream.applied());
+        let (step, mut known) = (stream.store().begin_step(self.work), stream.applied());
         let mut collect_digest = |stream: &Stream<StreamFiles>| {
             if let Some(digest) =
                 stream.last_scan().filter(|digest| (known + 1..=stream.applied()).contains(&digest.entry))
@@ -48,7 +50,7 @@ impl Task for Apply {
         };
         for Entry { index, data } in &self.entries {
             if stream.applied() < *index {
-                stream.apply_within(&mut step, *index, data, effects);
+                stream.apply_within(step, *index, data, effects);
                 collect_digest(stream);
             }
         }

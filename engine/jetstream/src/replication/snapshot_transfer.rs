@@ -2,7 +2,7 @@
 //!
 //! A follower writes each chunk and opens the complete snapshot on other threads, and acknowledges the chunk afterwards.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use natsfleet_driver::steps::Activity;
@@ -29,9 +29,8 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 const OUTGOING_MAX: usize = 8;
 /// Delay before a failed snapshot is retried.
 const RETRY_NS: u64 = 1_000_000_000;
-/// A snapshot waits this long for a moment without a checkpoint. After that, the worker waits for the checkpoint.
-const CHECKPOINT_WAIT_NS: u64 = 2_000_000_000;
-const CHECKPOINT_POLL_NS: u64 = 1_000_000;
+/// Interval of the checks for whether a stream is ready for its snapshot, or the next chunk is loaded.
+const POLL_NS: u64 = 1_000_000;
 
 /// A snapshot being sent to a follower.
 struct OutgoingSnapshot {
@@ -43,7 +42,7 @@ struct OutgoingSnapshot {
 }
 
 /// What another thread makes of a chunk. After the last one, that is the opened stream.
-type Stored = Result<Option<Box<Stream<StreamFiles>>>, String>;
+pub(crate) type Stored = Result<Option<Box<Stream<StreamFiles>>>, String>;
 
 /// A received chunk that is being stored.
 struct Storing {
@@ -58,8 +57,8 @@ pub(crate) struct SnapshotTransfers {
     /// Followers waiting for a snapshot.
     queued: VecDeque<(u32, PeerId)>,
     retry_at_ns: u64,
-    /// Since when the first queued snapshot has waited for its stream's checkpoints.
-    waiting_since_ns: Option<u64>,
+    /// Outgoing snapshots whose next chunk is being loaded from the disk.
+    loading: BTreeSet<(u32, PeerId)>,
     /// Staging files of incoming snapshots.
     incoming: BTreeMap<u32, BlockFiles>,
     storing: BTreeMap<u32, Storing>,
@@ -93,7 +92,7 @@ impl SnapshotTransfers {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
             retry_at_ns: 0,
-            waiting_since_ns: None,
+            loading: BTreeSet::new(),
             incoming: BTreeMap::new(),
             storing: BTreeMap::new(),
             dirs,
@@ -160,32 +159,34 @@ impl SnapshotTransfers {
         installed
     }
 
-    /// Returns when the next queued snapshot can start.
+    /// Returns when `advance` next has work.
     pub(crate) fn due_ns(&self) -> Option<u64> {
+        let poll_ns = || self.clock.elapsed_ns() + POLL_NS;
         let can_start = !self.queued.is_empty() && self.outgoing.len() < OUTGOING_MAX;
-        can_start.then_some(self.retry_at_ns)
+        (!self.loading.is_empty()).then(poll_ns).or_else(|| can_start.then(|| self.retry_at_ns.max(poll_ns())))
     }
 
-    /// Starts queued snapshots, up to the concurrency limit. `may_replace` says whether a group's files on a node may go.
-    pub(crate) fn start_queued(
+    /// Sends the chunks that have been loaded, and starts queued snapshots up to the concurrency limit. `may_replace` says
+    /// whether a group's files on a node may go.
+    pub(crate) fn advance(
         &mut self,
         raft: &mut Raft,
         replicas: &mut Replicas,
         may_replace: impl Fn(&Raft, &Replicas, u32, u32) -> bool,
     ) {
-        while self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
+        for (group, to) in std::mem::take(&mut self.loading) {
+            self.send_chunk(raft, replicas, group, to);
+        }
+        for _ in 0..self.queued.len() {
+            if self.outgoing.len() >= OUTGOING_MAX || self.clock.elapsed_ns() < self.retry_at_ns {
+                return;
+            }
             let Some((group, to)) = self.queued.pop_front() else { return };
-            if replicas.is_busy(group) {
-                return self.queued.push_back((group, to));
-            }
-            let now_ns = self.clock.elapsed_ns();
-            if replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
-                && now_ns < *self.waiting_since_ns.get_or_insert(now_ns) + CHECKPOINT_WAIT_NS
+            if replicas.is_busy(group) || replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
             {
-                self.retry_at_ns = now_ns + CHECKPOINT_POLL_NS;
-                return self.queued.push_front((group, to));
+                self.queued.push_back((group, to));
+                continue;
             }
-            self.waiting_since_ns = None;
             let is_permitted = may_replace(raft, replicas, group, to.node);
             let Some(replica) = replicas.get_mut(group) else { continue };
             if !is_permitted {
@@ -220,6 +221,10 @@ impl SnapshotTransfers {
     fn send_chunk(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, to: PeerId) {
         let Some(outgoing) = self.outgoing.get_mut(&(group, to)) else { return };
         let Some(replica) = replicas.get_mut(group) else { return };
+        if !replica.stream().store().prefetch_chunks(&mut outgoing.export) {
+            self.loading.insert((group, to));
+            return;
+        }
         let chunk_bytes = raft.catch_up_share().clamp(CHUNK_BYTES_MIN, CHUNK_BYTES);
         let mut read = || replica.stream_mut().next_chunk(&mut outgoing.export, chunk_bytes);
         let bytes = match outgoing.lookahead.take() {
@@ -243,6 +248,7 @@ impl SnapshotTransfers {
     /// Ends or cancels an outgoing snapshot.
     fn end(&mut self, replicas: &mut Replicas, group: u32, to: PeerId) {
         self.queued.retain(|queued| *queued != (group, to));
+        self.loading.remove(&(group, to));
         if let (Some(outgoing), Some(replica)) = (self.outgoing.remove(&(group, to)), replicas.get_mut(group)) {
             replica.stream_mut().end_export(outgoing.export);
         }
@@ -312,7 +318,7 @@ impl SnapshotTransfers {
     }
 }
 
-fn import_chunk(files: &mut BlockFiles, bytes: &[u8]) -> Result<(), String> {
+pub(crate) fn import_chunk(files: &mut BlockFiles, bytes: &[u8]) -> Result<(), String> {
     match import(files, bytes) {
         Ok(true) => Ok(()),
         Ok(false) => Err("malformed chunk".into()),

@@ -11,6 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::task_pool::TaskPool;
 use natsfleet_driver::sys::lock;
+use natsfleet_streams::store::LoadPriority;
 
 /// Concurrent fsyncs share the file system's journal commits.
 const CHECKPOINT_THREADS: usize = 4;
@@ -21,6 +22,10 @@ const OPEN_THREADS: usize = 2;
 const LOAD_THREADS: usize = 4;
 /// On a busy CPU, replaying a backlog yields to live traffic.
 const LOAD_NICE: i32 = 15;
+/// So do checkpoints, rewrites and the freeing of memory, but less, because a stream waits for an overdue checkpoint.
+pub(super) const HOUSEKEEPING_NICE: i32 = 5;
+/// The interval at which the worker checks whether a load that it waits for has ended.
+pub(crate) const LOAD_POLL_NS: u64 = 100_000;
 /// Further writeback requests are dropped. The checkpoint's fsync covers them.
 const WRITEBACKS_MAX: usize = 64;
 
@@ -33,6 +38,7 @@ pub(crate) struct Background {
     removals: TaskPool,
     writeback: TaskPool,
     loads: TaskPool,
+    urgent_loads: TaskPool,
     writebacks: Arc<AtomicUsize>,
     writing: Arc<Writing>,
 }
@@ -83,12 +89,13 @@ pub(super) fn start_writeback(file: &File, range: Range<u64>) {
 impl Default for Background {
     fn default() -> Self {
         Self {
-            checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
-            rewrites: TaskPool::new("nf-rewrite", REWRITE_THREADS),
+            checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS).with_nice(HOUSEKEEPING_NICE),
+            rewrites: TaskPool::new("nf-rewrite", REWRITE_THREADS).with_nice(HOUSEKEEPING_NICE),
             opens: TaskPool::new("nf-open", OPEN_THREADS),
             removals: TaskPool::new("nf-remove", 1),
             writeback: TaskPool::new("nf-writeback", 1),
             loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
+            urgent_loads: TaskPool::new("nf-read", LOAD_THREADS),
             writebacks: Arc::default(),
             writing: Arc::default(),
         }
@@ -155,7 +162,10 @@ impl Background {
     }
 
     /// Runs `read`, which may wait for the disk.
-    pub(super) fn load(&self, read: impl FnOnce() + Send + 'static) {
-        self.loads.spawn(read);
+    pub(super) fn load(&self, priority: LoadPriority, read: impl FnOnce() + Send + 'static) {
+        match priority {
+            LoadPriority::Low => self.loads.spawn(read),
+            LoadPriority::High => self.urgent_loads.spawn(read),
+        }
     }
 }

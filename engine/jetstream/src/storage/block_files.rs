@@ -1,5 +1,6 @@
 //! A stream's block and state files, on disk or in memory.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{
-    BlockStorage, CheckpointWrites, FileName, IndexCache, MemoryBlocks, Rewrite, StorageError,
+    BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, MemoryBlocks, Rewrite, StorageError,
 };
 
 use super::background::{Background, Pending};
@@ -70,7 +71,7 @@ pub(crate) struct BlockFiles {
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
     checkpoint: Pending<CheckpointWrites>,
     rewrite: Pending<Rewrite>,
-    loads: Loads,
+    loads: RefCell<Loads>,
     failures: Failures,
 }
 
@@ -167,7 +168,7 @@ impl BlockFiles {
             erased,
             checkpoint: Pending::default(),
             rewrite: Pending::default(),
-            loads: Loads::default(),
+            loads: RefCell::default(),
             failures: Failures::default(),
         }
     }
@@ -416,9 +417,9 @@ impl BlockStorage for BlockFiles {
         }
     }
 
-    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+    fn prefetch(&self, name: FileName, range: Range<u64>, priority: LoadPriority) -> bool {
         let range = range.start..self.keys.file_bytes(range.end);
-        if let Some(is_done) = self.loads.poll(name, &range) {
+        if let Some(is_done) = self.loads.borrow_mut().poll(name, &range, priority) {
             return is_done;
         }
         // Opening an encrypted file reads its header.
@@ -429,8 +430,14 @@ impl BlockStorage for BlockFiles {
             return true;
         }
         let (background, path) = (self.background(), self.directory.join(name.to_string()));
-        self.loads.start(&background, (name, path), range, needs_header);
+        self.loads.borrow_mut().start(&background, (name, path), (range, priority), needs_header);
         false
+    }
+
+    fn read_if_cached(&self, name: FileName, offset: u64, into: &mut [u8]) -> bool {
+        let (is_stored_as_read, wanted) = (!self.keys.is_enabled() && self.erased.is_empty(), into.len());
+        is_stored_as_read
+            && self.with_file(name, false, |file| page_cache::read_cached(file.file(), offset, into)) == Ok(wanted)
     }
 
     fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
@@ -672,11 +679,15 @@ impl BlockStorage for StreamFiles {
         }
     }
 
-    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+    fn prefetch(&self, name: FileName, range: Range<u64>, priority: LoadPriority) -> bool {
         match self {
-            Self::Memory(files) => files.prefetch(name, range),
-            Self::Disk(files) => files.prefetch(name, range),
+            Self::Memory(files) => files.prefetch(name, range, priority),
+            Self::Disk(files) => files.prefetch(name, range, priority),
         }
+    }
+
+    fn read_if_cached(&self, name: FileName, offset: u64, into: &mut [u8]) -> bool {
+        matches!(self, Self::Disk(files) if files.read_if_cached(name, offset, into))
     }
 
     fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {

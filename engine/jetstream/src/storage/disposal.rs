@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
+use super::background::HOUSEKEEPING_NICE;
 use super::task_pool::TaskPool;
 
 /// Belongs to the process, as the allocator does.
-static THREAD: LazyLock<TaskPool> = LazyLock::new(|| TaskPool::new("nf-free", 1));
+static THREAD: LazyLock<TaskPool> = LazyLock::new(|| TaskPool::new("nf-free", 1).with_nice(HOUSEKEEPING_NICE));
 
 /// Drops `value` on that thread.
 pub(crate) fn drop_later(value: impl Send + 'static) {

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-use natsfleet_streams::store::FileName;
+use natsfleet_streams::store::{FileName, LoadPriority};
 
 use super::background::Background;
 
 const PAGE_BYTES: u64 = 4 << 10;
 /// The largest request to the disk. An fsync of the WAL may have to wait for it.
 const STEP_BYTES: u64 = 256 << 10;
-/// Loads that one stream may have in progress, which keeps it from filling the queue that all streams share.
+/// Loads that one stream may have in progress at each priority, which keeps it from filling the queue that all streams share.
 const RUNNING_MAX: usize = 4;
 /// Loads that a stream remembers until their reader returns.
 const REMEMBERED_MAX: usize = 64;
@@ -27,6 +27,7 @@ const REMEMBERED_MAX: usize = 64;
 struct Load {
     name: FileName,
     range: Range<u64>,
+    priority: LoadPriority,
     is_done: Arc<AtomicBool>,
 }
 
@@ -42,9 +43,9 @@ pub(super) struct Loads(Vec<Load>);
 
 impl Loads {
     /// Returns whether the load of this range has ended, or `None` if there is none. An end is reported once.
-    pub(super) fn poll(&mut self, name: FileName, range: &Range<u64>) -> Option<bool> {
+    pub(super) fn poll(&mut self, name: FileName, range: &Range<u64>, priority: LoadPriority) -> Option<bool> {
         let covers = |load: &Load| load.name == name && load.range.start <= range.start && range.end <= load.range.end;
-        let at = self.0.iter().position(covers)?;
+        let at = self.0.iter().position(|load| load.priority == priority && covers(load))?;
         let is_done = self.0[at].is_done();
         if is_done {
             self.0.remove(at);
@@ -57,18 +58,18 @@ impl Loads {
         &mut self,
         background: &Background,
         (name, path): (FileName, PathBuf),
-        range: Range<u64>,
+        (range, priority): (Range<u64>, LoadPriority),
         has_header: bool,
     ) {
-        if self.0.iter().filter(|load| !load.is_done()).count() >= RUNNING_MAX {
+        if self.0.iter().filter(|load| load.priority == priority && !load.is_done()).count() >= RUNNING_MAX {
             return;
         }
         if let Some(at) = self.0.iter().position(Load::is_done).filter(|_| self.0.len() >= REMEMBERED_MAX) {
             self.0.remove(at);
         }
         let is_done = Arc::<AtomicBool>::default();
-        self.0.push(Load { name, range: range.clone(), is_done: Arc::clone(&is_done) });
-        background.load(move || {
+        self.0.push(Load { name, range: range.clone(), priority, is_done: Arc::clone(&is_done) });
+        background.load(priority, move || {
             let _loaded = load(&path, range, has_header);
             is_done.store(true, Ordering::Release);
         });
@@ -102,9 +103,13 @@ pub(super) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
 }
 
 fn is_byte_cached(file: &File, position: u64) -> bool {
-    let mut byte = 0_u8;
-    let target = libc::iovec { iov_base: std::ptr::from_mut(&mut byte).cast(), iov_len: 1 };
-    // SAFETY: the descriptor is open while `file` lives, and the call writes at most the one byte of `target`.
+    !read_cached(file, position, &mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Reads as much as the page cache has from `position` on, and returns the number of bytes.
+pub(super) fn read_cached(file: &File, position: u64, into: &mut [u8]) -> io::Result<usize> {
+    let target = libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() };
+    // SAFETY: the descriptor is open while `file` lives, and the call writes only to `into`.
     let read = unsafe { libc::preadv2(file.as_raw_fd(), &target, 1, position as libc::off_t, libc::RWF_NOWAIT) };
-    read >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::WouldBlock
+    usize::try_from(read).map_err(|_| io::Error::last_os_error())
 }

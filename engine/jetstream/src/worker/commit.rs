@@ -29,10 +29,12 @@ impl StreamWorker {
         }
     }
 
-    /// Like `commit`, but returns only when no write is in flight and no stream is busy.
+    /// Like `commit`, but returns only when no write is in flight and no stream is busy or paused.
     pub(super) fn commit_and_wait(&mut self) {
+        let is_unfinished =
+            |Self { raft, replicas, .. }: &Self| raft.is_writing() || replicas.has_busy() || !raft.paused().is_empty();
         self.commit();
-        while (self.raft.is_writing() || self.replicas.has_busy()) && self.state != super::State::Halted {
+        while is_unfinished(self) && self.state != super::State::Halted {
             self.raft.files().wait_for_write(STALL_MAX);
             self.commit();
         }
@@ -50,9 +52,11 @@ impl StreamWorker {
         // A snapshot has plain blocks.
         let installed = self.snapshots.finish_stored(&mut self.raft, &mut self.replicas);
         installed.into_iter().for_each(|group| self.checkpoints.on_changed(group));
+        self.advance_conversions();
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
         self.run_maintenance();
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
+        self.raft.set_paused(self.replicas.paused(), now_ns);
         self.raft.tick(now_ns);
         self.raft.take_early_packets(now_ns, &mut ready.packets);
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
@@ -143,7 +147,9 @@ impl StreamWorker {
     }
 
     fn apply_queued(&mut self) {
-        for applied in self.replicas.apply_queued() {
+        let all_applied = self.replicas.apply_queued();
+        self.advance_snapshots();
+        for applied in all_applied {
             self.scrubber.on_applied(&self.raft, &mut self.replicas, &applied);
             let Apply { group, entries, .. } = applied;
             let bytes = entries.iter().map(|entry| entry.data.len()).sum();
@@ -214,6 +220,9 @@ impl StreamWorker {
             }
         } else if self.replicas.contains(group) {
             self.replicas.set_leader(group, is_leader);
+            if is_leader {
+                self.resume_converted(group);
+            }
             self.scrubber.restart(&self.replicas, group);
         } else {
             // `open_stream` reports the role.

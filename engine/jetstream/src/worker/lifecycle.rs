@@ -489,12 +489,8 @@ impl Lifecycle {
         }
     }
 
-    /// Copies a memory stream to files, and returns the copy with its applied index.
-    pub(super) fn copy_to_disk(
-        &mut self,
-        group: u32,
-        replica: &mut Replica,
-    ) -> Result<(Stream<StreamFiles>, u64), String> {
+    /// Copies a stream to new files, and returns the copy with its applied index.
+    fn copy_to_disk(&mut self, group: u32, replica: &mut Replica) -> Result<(Stream<StreamFiles>, u64), String> {
         let mut files = self.dirs.begin_snapshot(group).map_err(|error| error.to_string())?;
         snapshot_transfer::copy(replica.stream_mut(), &mut files).map_err(|fault| fault.to_string())?;
         drop(files);

@@ -10,6 +10,7 @@
 
 mod commit;
 mod config;
+mod conversion;
 mod damage;
 mod file_checks;
 mod lifecycle;
@@ -42,6 +43,7 @@ use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
 use crate::maintenance::repairs::Repairs;
 use crate::maintenance::scrub::Scrubber;
+use crate::replicas::archives::Archives;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
@@ -51,6 +53,7 @@ use crate::replication::membership::MembershipChanges;
 use crate::replication::meta::MetaGroup;
 use crate::replication::peers::Peers;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
+use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::directories::StreamDirs;
 use crate::storage::manifest::Manifest;
 use crate::storage::reserve::{Reserve, DISK_FULL};
@@ -58,6 +61,7 @@ use crate::storage::stall::{StallGauge, StallTimer};
 use crate::storage::stamp::Stamp;
 use crate::storage::wal::{Raft, WalSize, META};
 use crate::storage::wal_files::{WalDir, WAL_DIRECTORY};
+use crate::worker::conversion::Conversions;
 use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
 use crate::worker::opening::Opening;
@@ -83,9 +87,11 @@ pub(crate) struct StreamWorker {
     proposer: Proposer,
     direct_gets: DirectGets,
     api_reads: ApiReads,
+    archives: Archives,
     lifecycle: Lifecycle,
     /// The large streams that other threads are opening.
     opening: Vec<Opening>,
+    conversions: Conversions,
     meta: MetaGroup,
     snapshots: SnapshotTransfers,
     membership: MembershipChanges,
@@ -164,8 +170,10 @@ impl StreamWorker {
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
+            archives: Archives::new(Arc::clone(&events)),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
             opening: Vec::new(),
+            conversions: Conversions::default(),
             meta,
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
             repairs: Repairs::new(dirs.clone(), peers.clone(), clock, Arc::clone(&events)),
@@ -221,6 +229,10 @@ impl StreamWorker {
         while self.state == State::Running {
             let timeout = self.timeout().into_iter().chain(natsfleet_driver::allocator::release_unused()).min();
             self.run_once(timeout);
+            if self.replicas.has_busy() {
+                // Without a free core, the threads that carry other streams' messages would wait for this one's time slice.
+                std::thread::yield_now();
+            }
             if self.replicas.memory_budget().take_shrunk() {
                 crate::storage::disposal::trim_later();
             }
@@ -261,6 +273,7 @@ impl StreamWorker {
         let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
         self.api_reads.advance(ctx, &self.exchange);
         self.replicas.continue_responses();
+        self.archives.advance(&mut self.replicas);
         self.replicas.flush_outgoing(&self.exchange);
         if self.index_cache.is_nearly_full() {
             self.trim_index_cache();
@@ -279,7 +292,8 @@ impl StreamWorker {
 
     /// Returns how long the worker may sleep if no input arrives.
     fn timeout(&mut self) -> Option<Duration> {
-        if self.replicas.has_work() || self.proposer.has_work(&self.raft) {
+        let has_resumed = self.raft.paused().iter().any(|&group| !self.replicas.is_paused(group));
+        if has_resumed || self.replicas.has_work() || self.proposer.has_work(&self.raft, &self.replicas) {
             return Some(Duration::ZERO);
         }
         let deadline = self
@@ -289,8 +303,11 @@ impl StreamWorker {
         let deadlines =
             self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
         let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns());
-        let deadlines =
-            deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
+        let now_ns = self.clock.elapsed_ns();
+        // A stream that is busy here waits for the disk.
+        let loads = self.replicas.has_busy().then_some(now_ns + LOAD_POLL_NS);
+        let deadlines = deadlines.chain(loads).chain(self.archives.due_ns(now_ns));
+        let deadlines = deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now_ns)));
         deadline.into_iter().chain(deadlines).min()
     }
 
@@ -499,14 +516,20 @@ impl StreamWorker {
         self.check_files(FileChecks::run);
         self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
         self.run_repairs();
-        self.snapshots.start_queued(&mut self.raft, &mut self.replicas, |raft, replicas, group, node| {
-            self.repairs.permits_snapshot(raft, replicas, group, node)
-        });
+        self.checkpoints.finish_running(&mut self.raft, &mut self.replicas, false);
+        self.advance_snapshots();
         self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
         self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
         let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
         let _step = Activity::Checkpoint.enter();
         self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
+    }
+
+    /// Call before checkpoints are started, because a snapshot cannot start while its stream writes one.
+    fn advance_snapshots(&mut self) {
+        self.snapshots.advance(&mut self.raft, &mut self.replicas, |raft, replicas, group, node| {
+            self.repairs.permits_snapshot(raft, replicas, group, node)
+        });
     }
 
     fn check_files(&mut self, check: fn(&mut FileChecks, RepairContext<'_>)) {

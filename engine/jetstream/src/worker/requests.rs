@@ -4,7 +4,6 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
 use natsfleet_streams::formats::{Format, PAGE_FILES_FORMAT, PAYLOAD_FILES_FORMAT};
-use natsfleet_streams::raft::Role;
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
@@ -18,7 +17,7 @@ use crate::worker::StreamWorker;
 /// The outcome of an operation. There is no reply yet if the part that carries it out sends one later.
 type Outcome = Result<Option<OperationReply>, ApiError>;
 
-fn store_failed(cause: String) -> ApiError {
+pub(super) fn store_failed(cause: String) -> ApiError {
     ApiError::new(ErrorCode::StoreFailed, cause)
 }
 
@@ -74,23 +73,6 @@ impl StreamWorker {
         }
     }
 
-    /// Prepares a memory stream for replication by moving it to files and creating its Raft group.
-    fn make_replicated(&mut self, group: u32) -> Result<(), String> {
-        self.replicas.update(group, |stream, effects| stream.record_deliveries(effects));
-        self.proposer.propose(&mut self.raft, &mut self.replicas, group);
-        self.proposer.apply_memory_entries(&mut self.replicas);
-        let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_in_memory()) else {
-            return Ok(());
-        };
-        let (stream, applied) = self.lifecycle.copy_to_disk(group, replica)?;
-        self.handle_role_change(group, Role::Follower(None));
-        self.replicas.insert(group, Replica::new(stream));
-        let (me, now_ns) = (self.raft.peer_id(), self.clock.elapsed_ns());
-        self.raft.create(group, &[me], now_ns);
-        self.raft.start(group, applied, now_ns);
-        Ok(())
-    }
-
     fn operate(&mut self, operation: Operation, request_id: u64) -> Outcome {
         let now_ns = self.clock.elapsed_ns();
         let status = |worker: &Self, group| status::group(&worker.raft, &worker.replicas, &worker.meta, group, now_ns);
@@ -105,6 +87,7 @@ impl StreamWorker {
             }
             Operation::RemoveStream { group } => {
                 self.direct_gets.remove(&mut self.replicas, group);
+                self.cancel_conversion(group);
                 self.lifecycle.remove(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, request_id);
                 self.checkpoints.reclaim_soon();
                 self.scrubber.restart(&self.replicas, group);
@@ -115,7 +98,7 @@ impl StreamWorker {
                 self.lifecycle.retire(raft, replicas, snapshots, group, &reason).map_err(store_failed)?
             }
             Operation::Archive { group, first, last, bytes } => {
-                self.replicas.archive(group, (first, last), bytes, request_id);
+                self.archives.start(group, (first, last), bytes, request_id);
                 return Ok(None);
             }
             Operation::Restore { group, entries } => {
@@ -127,8 +110,10 @@ impl StreamWorker {
             Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
             Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
             Operation::ChangeMembers { group, change_id, nodes } => {
-                let refusal = |text| store_failed(format!("group {group} cannot be replicated: {text}"));
-                self.make_replicated(group).map_err(refusal)?;
+                if self.replicas.get(group).is_some_and(Replica::is_in_memory) {
+                    self.conversions.request(group, change_id, nodes, request_id);
+                    return Ok(None);
+                }
                 self.membership.request(&mut self.raft, group, change_id, nodes, self.clock.elapsed_ns())
             }
             Operation::TransferLeadership { group, node } => {

@@ -213,7 +213,12 @@ impl World {
         }
         let last = (from + entries.len()) as u64;
         for (index, data) in (from as u64 + 1..).zip(entries) {
-            replica.stream.apply_within(&mut replica.stream.store().begin_step(0), index, data, &mut replica.out);
+            replica.stream.apply_within(
+                replica.stream.store().begin_step(0),
+                index,
+                &data.to_vec().into(),
+                &mut replica.out,
+            );
             outcome.replayed += usize::from(index <= replica.applied_max);
             replica.applied_max = replica.applied_max.max(index);
             if index == last || self.rng.percent(70) {

@@ -35,6 +35,62 @@ pub struct ConsumerState {
     /// ignores this one repeats messages instead of losing any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ordered: Option<Box<OrderedState>>,
+    /// Set if this is one of the parts in which a restore passes a large position. From format 7 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) part: Option<Part>,
+}
+
+/// The place of a part among those of its position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Part {
+    First,
+    Middle,
+    Last,
+}
+
+impl ConsumerState {
+    /// Returns whether no further part follows.
+    pub(crate) fn is_complete(&self) -> bool {
+        matches!(self.part, None | Some(Part::Last))
+    }
+
+    /// Splits a position into parts of up to about twice `messages_max` messages, in the order of their sequences. Each part
+    /// counts as delivered only what it and the earlier ones cover.
+    pub fn split(mut self, messages_max: usize) -> Vec<Self> {
+        let mut parts = Vec::new();
+        while let Some(start) = self.start_of_last(messages_max) {
+            let part = if parts.is_empty() { Part::Last } else { Part::Middle };
+            parts.push(Self { part: Some(part), ..self.split_off(start) });
+        }
+        parts.push(Self { part: (!parts.is_empty()).then_some(Part::First), ..self });
+        parts.reverse();
+        parts
+    }
+
+    /// Returns the highest sequence at which the last `count` messages of some list start, unless all lists are shorter.
+    fn start_of_last(&self, count: usize) -> Option<u64> {
+        let (pending, redelivered) = (self.pending.keys().nth_back(count), self.redelivered.keys().nth_back(count));
+        let ordered = self.ordered.as_ref().and_then(|ordered| ordered.state.start_of_last(count));
+        pending.max(redelivered).map(|before| before + 1).max(ordered)
+    }
+
+    /// The messages that were passed over go with the last part.
+    fn split_off(&mut self, start: u64) -> Self {
+        let delivered = self.delivered;
+        self.delivered.stream = delivered.stream.min(start - 1);
+        let split_ordered = |OrderedState { state, passed_over }: &mut OrderedState| {
+            Box::new(OrderedState { state: state.split_off(start), passed_over: std::mem::take(passed_over) })
+        };
+        Self {
+            delivered,
+            ack_floor: self.ack_floor,
+            pending: self.pending.split_off(&start),
+            redelivered: self.redelivered.split_off(&start),
+            ordered: self.ordered.as_deref_mut().map(split_ordered),
+            part: None,
+        }
+    }
 }
 
 /// A state that is cheap to pass to the thread that encodes it.

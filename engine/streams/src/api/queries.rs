@@ -1,11 +1,9 @@
 //! Reads of a stream's local replica.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApiError, ConsumerConfig, SavedPosition, StreamConfig};
+use super::{ApiError, ConsumerConfig, EncodedJson, SavedPosition, StreamConfig};
 use crate::encoding::is_default;
 
 /// A read of a stream's local replica.
@@ -114,11 +112,11 @@ pub struct StreamState {
     #[serde(skip_serializing_if = "is_default")]
     pub num_deleted: u64,
     #[serde(skip_serializing_if = "is_default")]
-    pub deleted: Vec<u64>,
+    pub deleted: Option<EncodedJson>,
     #[serde(skip_serializing_if = "is_default")]
     pub lost: Option<LostMessages>,
     #[serde(skip_serializing_if = "is_default")]
-    pub subjects: BTreeMap<String, u64>,
+    pub subjects: Option<EncodedJson>,
     pub consumer_count: usize,
 }
 

@@ -4,6 +4,7 @@
 //! headers and payload.
 
 mod file_store;
+mod large_consumers;
 mod sequences;
 mod transfer;
 
@@ -11,6 +12,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub use file_store::{FileStoreReader, Malformed};
+pub use large_consumers::split_consumer;
 pub use sequences::Sequences;
 pub(crate) use transfer::{propose_entries, push_entries};
 

@@ -3,25 +3,26 @@
 use super::{next_message, push_entry};
 use crate::api::Effects;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, Store, Unreadable};
+use crate::store::{BlockStorage, Step, Store, Unreadable, MESSAGE_WORK};
 
-/// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After an
-/// error, `out` holds the messages before the unreadable one.
+/// Appends messages `from..=to` until `out` holds about `bytes` or the step ends. Returns the next sequence, or 0 when
+/// done. After an error, `out` holds the messages before the unreadable one.
 pub(crate) fn push_entries(
     store: &mut Store<impl BlockStorage>,
-    from: u64,
-    to: u64,
+    (from, to): (u64, u64),
     bytes: usize,
+    step: Step,
     out: &mut Vec<u8>,
 ) -> Result<u64, Unreadable> {
     let mut next = store.next_from(from);
     while let Some(seq) = next.filter(|&seq| seq <= to) {
-        if out.len() >= bytes {
+        if out.len() >= bytes || store.has_done(step) || store.await_message(seq, step).is_err() {
             return Ok(seq);
         }
         if let Some(message) = store.message(seq)? {
             push_entry(out, &message);
         }
+        store.add_work(MESSAGE_WORK / 2);
         next = store.next_from(seq + 1);
     }
     Ok(0)

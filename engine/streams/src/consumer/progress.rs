@@ -110,6 +110,7 @@ impl Consumer {
             Some(timer) => (entry.sent_ns, entry.delay_ns) = timer,
             None => is_complete = false,
         });
+        self.position.pending.encode_completed(0..=u64::MAX);
         is_complete.then_some(())
     }
 }

@@ -341,13 +341,6 @@ impl Consumers {
         self.refiltered = refiltered.map(|consumer| consumer.number).collect();
     }
 
-    /// Like `find_refiltered`, for one consumer whose position was replaced.
-    pub(crate) fn check_refiltered<B: BlockStorage>(&mut self, number: u32, store: &Store<B>) {
-        if self.list.get(number).is_some_and(|consumer| is_refiltered(consumer, store)) {
-            self.refiltered.insert(number);
-        }
-    }
-
     /// Appends what replicas must agree on, for a digest.
     pub(crate) fn write_digest(&mut self, out: &mut Vec<u8>) {
         self.list.encoded().flat_map(|run| &run.digest).for_each(|piece| out.extend_from_slice(piece));

@@ -29,8 +29,7 @@ impl InitialSearch {
         }
         let filter = build_filter(config);
         let running = self.running.take().filter(|(search, _)| store.can_continue(search));
-        let (mut search, mut seqs) =
-            running.unwrap_or_else(|| (store.begin_last_messages(&filter), Default::default()));
+        let (mut search, mut seqs) = running.unwrap_or_else(|| (store.begin_last_messages(), Default::default()));
         if store.continue_last_messages(&mut search, &filter, step, |seq| seqs.push(seq)).is_err() {
             self.running = Some((search, seqs));
             return Err(Unfinished);

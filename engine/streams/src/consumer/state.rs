@@ -4,7 +4,7 @@ use super::passed_over::PassedOver;
 use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
-use crate::api::{ConsumerState, OrderedState, PendingMessage};
+use crate::api::{ConsumerState, OrderedState, Part, PendingMessage};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Step, Store, Unfinished};
 
@@ -55,29 +55,36 @@ impl Consumer {
             pending: state.pending.range(..first).map(|(&seq, &message)| (seq, message)).collect(),
             redelivered: state.redelivered.range(..first).map(|(&seq, &count)| (seq, count)).collect(),
             ordered: Some(Box::new(OrderedState { state, passed_over: passed_over.words().collect() })),
+            part: None,
         }
     }
 
-    /// Replaces the position. Pending messages are due at once: their clients were connected to another server.
-    /// Only a NAK delay, which shows as a delivery in the future, keeps running.
+    /// Replaces the position, or extends it with a further part. Returns true if a message outside the filter awaits its ack.
+    ///
+    /// Pending messages are due at once: their clients were connected to another server. Only a NAK delay, which shows as a
+    /// delivery in the future, keeps running.
     pub(crate) fn set_state<B: BlockStorage>(
         &mut self,
         state: &ConsumerState,
         store: &Store<B>,
         now_ns: i64,
         format: Format,
-    ) {
+    ) -> bool {
+        let replaces = matches!(state.part, None | Some(Part::First));
         let ordered = state.ordered.as_deref().filter(|_| self.is_ordered());
         let state = ordered.map_or(state, |ordered| &ordered.state);
         let before_start = if format >= Format::V2 { self.config.opt_start_seq.saturating_sub(1) } else { 0 };
         let seq_max = store.totals().last_seq.max(before_start);
         let delivered = SequencePair { stream: state.delivered.stream.min(seq_max), ..state.delivered };
-        self.reset(delivered.stream);
+        if replaces {
+            self.reset(delivered.stream);
+        }
+        self.leader.num_pending = None;
         let position = &mut self.position;
         (position.delivered, position.committed, position.ack_floor) = (delivered, delivered, delivered);
         position.has_timers = format >= Format::V2;
         if position.policy == AckPolicy::None {
-            return;
+            return false;
         }
         let exists = |seq: u64| seq <= delivered.stream && store.contains(seq);
         for (&seq, message) in state.pending.iter().filter(|(seq, _)| exists(**seq)) {
@@ -111,5 +118,8 @@ impl Consumer {
             position.passed_over = Some(Box::new(passed_over));
         }
         position.settle_ordered_floor();
+        position.pending.encode_completed(state.pending.keys().next().copied().unwrap_or(u64::MAX)..=u64::MAX);
+        let mut unacknowledged = state.pending.keys().chain(state.redelivered.keys()).filter(|seq| exists(**seq));
+        unacknowledged.any(|&seq| store.subject_name_of(seq).is_some_and(|subject| !self.filter.matches(subject)))
     }
 }

@@ -38,6 +38,26 @@ pub(crate) fn push_string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
+/// A long list or map that the control plane passes on without decoding it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct EncodedJson(pub Vec<u8>);
+
+impl EncodedJson {
+    /// Puts brackets around `items`, each of which follows a comma. Returns `None` if there are none.
+    pub(crate) fn enclose(mut items: Vec<u8>, [open, close]: [u8; 2]) -> Option<Self> {
+        *items.first_mut()? = open;
+        items.push(close);
+        Some(Self(items))
+    }
+}
+
+impl serde::Serialize for EncodedJson {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let raw: &serde_json::value::RawValue = serde_json::from_slice(&self.0).map_err(serde::ser::Error::custom)?;
+        raw.serialize(serializer)
+    }
+}
+
 /// Appends fields to an object. Each `key` is the complete text before the value, such as `,"seq":`.
 pub(crate) struct Fields<'a>(pub &'a mut Vec<u8>);
 

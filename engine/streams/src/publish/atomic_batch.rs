@@ -197,8 +197,17 @@ fn commit(
         directives.headers = Some(marked);
     }
     let mut last = 0;
-    for (message, headers, directives) in &admitted {
-        last = ingest.store_admitted(message, headers, directives, contents, ctx);
+    for (message, headers, directives) in admitted {
+        if contents.has_removals() {
+            ingest.defer(&message, directives);
+            last += 1;
+            continue;
+        }
+        last = ingest.store_admitted(&message, &headers, &directives, contents, ctx);
+        if ctx.format == Format::V1 {
+            // A counter of that format reads its total when it is stored, and the total is pinned only for this call.
+            contents.finish_removals(ctx);
+        }
     }
     Ok(PublishOutcome::BatchCommitted(last, staged.messages))
 }

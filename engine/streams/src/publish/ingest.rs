@@ -1,5 +1,7 @@
 //! Stores single messages, whether they come from a client, a batch or a source.
 
+use std::collections::VecDeque;
+
 use natsfleet_core::subjects::subject::has_wildcard;
 
 use super::admission::StoreDirectives;
@@ -12,13 +14,21 @@ use crate::api::{ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
-use crate::entry::InboundMessage;
+use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::{ScheduleHeaders, PURGE};
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Step, Unfinished};
 
 const SECOND_NS: i64 = 1_000_000_000;
+
+/// An admitted message that is not stored yet.
+#[derive(Debug)]
+struct Deferred {
+    /// The message as an intake record.
+    record: Vec<u8>,
+    directives: StoreDirectives,
+}
 
 /// Stores messages and tracks their IDs.
 #[derive(Debug)]
@@ -30,6 +40,8 @@ pub(crate) struct Ingest {
     pub(super) zones: KnownZones,
     /// Reusable buffer for rewritten headers.
     headers: Vec<u8>,
+    /// Empty between entries.
+    deferred: VecDeque<Deferred>,
 }
 
 impl Ingest {
@@ -40,6 +52,7 @@ impl Ingest {
             republisher: None,
             zones: KnownZones::default(),
             headers: Vec::new(),
+            deferred: VecDeque::new(),
         }
     }
 
@@ -61,22 +74,34 @@ impl Ingest {
         self.store_admitted(message, &headers, &directives, contents, ctx);
     }
 
-    /// Stores a message that was admitted, and does its rollup.
-    pub(super) fn store_admitted(
-        &mut self,
-        inbound: &InboundMessage<'_>,
-        publish_headers: &PublishHeaders<'_>,
-        directives: &StoreDirectives,
-        contents: &mut Contents<impl BlockStorage>,
-        ctx: &mut StreamContext<'_>,
-    ) -> u64 {
-        let seq = self.store_and_queue_rollup(inbound, publish_headers, directives, contents, ctx);
-        contents.finish_removals(ctx);
-        seq
+    /// Keeps an admitted message of a batch until the rollup of an earlier one has ended.
+    pub(super) fn defer(&mut self, message: &InboundMessage<'_>, directives: StoreDirectives) {
+        let mut record = Vec::new();
+        message.write(&mut record);
+        self.deferred.push_back(Deferred { record, directives });
     }
 
-    /// Like `store_admitted`, for the last message of a step. The caller must continue the removals.
-    pub(super) fn store_and_queue_rollup(
+    /// Does the queued removals and stores the deferred messages, until the step ends.
+    #[inline]
+    pub(crate) fn continue_pending(
+        &mut self,
+        step: Step,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<(), Unfinished> {
+        contents.continue_removals(step, ctx)?;
+        while let Some(Deferred { record, directives }) = self.deferred.pop_front() {
+            if let Some(message) = InboundMessages::new(&record).next() {
+                let headers = PublishHeaders::parse_as(message.headers, ctx.format);
+                self.store_admitted(&message, &headers, &directives, contents, ctx);
+            }
+            contents.continue_removals(step, ctx)?;
+        }
+        Ok(())
+    }
+
+    /// Stores a message that was admitted, and queues its rollup. That must end before the next message is stored.
+    pub(super) fn store_admitted(
         &mut self,
         inbound: &InboundMessage<'_>,
         publish_headers: &PublishHeaders<'_>,

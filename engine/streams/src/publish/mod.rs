@@ -20,7 +20,6 @@ mod validation;
 pub use batch_limits::{BatchLimits, OpenBatches};
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
-pub(crate) use reads::expected_filter;
 pub(crate) use records::{OUTCOME_RECORD, REPLAYED_RECORD};
 pub(crate) use schedules::due_records;
 
@@ -139,7 +138,7 @@ impl Publisher {
             Admission::Duplicate(seq) => Ok(PublishOutcome::Duplicate(seq)),
             Admission::Accepted(directives) => {
                 let is_counted = directives.payload.is_some() && !contents.lacks_interest(inbound.subject, ctx);
-                let seq = ingest.store_and_queue_rollup(inbound, &publish_headers, &directives, contents, ctx);
+                let seq = ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx);
                 Ok(match directives.payload {
                     Some(payload) if is_counted => PublishOutcome::Counted(seq, payload),
                     _ => PublishOutcome::Stored(seq),

@@ -1,4 +1,5 @@
-//! The stored messages that the admission of a publish reads: a counter's total, and a schedule that is cancelled.
+//! The stored messages that the admission of a publish reads: a counter's total, a schedule that is cancelled, and the
+//! last match of a wildcard.
 
 use natsfleet_core::subjects::subject;
 
@@ -7,8 +8,9 @@ use crate::api::StreamContext;
 use crate::encoding::headers::{without_status, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
+use crate::retention::Halt;
 use crate::schedule::ScheduleHeaders;
-use crate::store::{BlockStorage, Store, Unreadable};
+use crate::store::{BlockStorage, LastMatch, Step, Store, Unfinished};
 
 /// A search among fewer subjects is always short.
 const MANY_SUBJECTS: usize = 1000;
@@ -19,44 +21,63 @@ impl Publisher {
     pub(crate) fn pin_reads(
         &mut self,
         inbound: &InboundMessage<'_>,
+        step: Step,
         store: &mut Store<impl BlockStorage>,
         ctx: &StreamContext<'_>,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), Halt> {
         if !ctx.config.allow_msg_counter && !ctx.config.allow_msg_schedules {
             return Ok(());
         }
         let stripped = without_status(inbound.headers).filter(|_| ctx.format >= Format::V2);
         let inbound = &InboundMessage { headers: stripped.as_deref().unwrap_or(inbound.headers), ..*inbound };
         self.with_transform(inbound, store.totals().last_seq, |publisher, message| {
-            let headers = PublishHeaders::parse_as(message.headers, ctx.format);
-            let committed = headers.batch.filter(|_| headers.batch_commit.is_some());
-            let staged = InboundMessages::new(committed.map_or(&[], |id| publisher.atomic_batches.staged(id)));
-            staged.chain([*message]).try_for_each(|message| pin_for(&message, store, ctx))
+            if let Some(seq) = ctx.config.allow_msg_counter.then(|| store.last_for_entry(message.subject)).flatten() {
+                store.await_message(seq, step)?;
+            }
+            let mut messages = publisher.committed_by(message, ctx.format).chain([*message]);
+            messages.try_for_each(|message| pin_for(&message, store, ctx))
         })
+    }
+
+    /// Searches for the last sequences that this message, or the batch that it commits, expects of wildcards.
+    #[inline]
+    pub(crate) fn prepare_expectations(
+        &self,
+        inbound: &InboundMessage<'_>,
+        (search, step): (&mut LastMatch, Step),
+        store: &mut Store<impl BlockStorage>,
+        format: Format,
+    ) -> Result<(), Unfinished> {
+        if inbound.headers.is_empty() || store.subjects_len() < MANY_SUBJECTS {
+            return Ok(());
+        }
+        let messages = self.committed_by(inbound, format).chain([*inbound]);
+        let mut filters = messages.filter_map(|message| expected_filter(&message, format));
+        filters.try_for_each(|filter| store.prepare_last_matching(filter, search, step))
+    }
+
+    /// Returns the staged messages of the atomic batch that a message commits, if any.
+    fn committed_by(&self, message: &InboundMessage<'_>, format: Format) -> InboundMessages<'_> {
+        let headers = (self.atomic_batches.count() > 0).then(|| PublishHeaders::parse_as(message.headers, format));
+        let committed = headers.and_then(|headers| headers.batch_commit.and(headers.batch));
+        InboundMessages::new(committed.map_or(&[], |id| self.atomic_batches.staged(id)))
     }
 }
 
-/// Returns the wildcard filter whose last sequence a publish expects, if finding that may take more than a step.
-#[inline]
-pub(crate) fn expected_filter<'a>(
-    inbound: &InboundMessage<'a>,
-    store: &Store<impl BlockStorage>,
-    format: Format,
-) -> Option<&'a [u8]> {
-    if store.subjects_len() < MANY_SUBJECTS || memchr::memchr2(b'*', b'>', inbound.headers).is_none() {
-        return None;
-    }
-    PublishHeaders::parse_as(inbound.headers, format).expected_subject.filter(|filter| subject::has_wildcard(filter))
+/// Returns the wildcard filter whose last sequence a publish expects.
+fn expected_filter<'a>(message: &InboundMessage<'a>, format: Format) -> Option<&'a [u8]> {
+    memchr::memchr2(b'*', b'>', message.headers)?;
+    PublishHeaders::parse_as(message.headers, format).expected_subject.filter(|filter| subject::has_wildcard(filter))
 }
 
 fn pin_for(
     message: &InboundMessage<'_>,
     store: &mut Store<impl BlockStorage>,
     ctx: &StreamContext<'_>,
-) -> Result<(), Unreadable> {
+) -> Result<(), Halt> {
     if ctx.config.allow_msg_counter {
         store.pin_last(message.subject)?;
     }
     let cancelled = ScheduleHeaders::parse(message.headers).scheduler.filter(|_| ctx.config.allow_msg_schedules);
-    cancelled.map_or(Ok(()), |subject| store.pin_last(subject))
+    Ok(cancelled.map_or(Ok(()), |subject| store.pin_last(subject))?)
 }

@@ -9,7 +9,9 @@ use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
 use crate::retention::Halt;
 use crate::store::MESSAGE_WORK;
-use crate::store::{BlockStorage, Filter, LastPerSubject, MatchCount, Message, Step, Store, Unfinished, Unreadable};
+use crate::store::{
+    BlockStorage, Filter, LastPerSubject, MatchCount, Message, Step, Store, TimeSearch, Unfinished, Unreadable,
+};
 
 /// Maximum subjects in a `multi_last` result.
 const SUBJECTS_MAX: usize = 1024;
@@ -170,7 +172,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             subject => progress.search.last.advance(self.store, subject, self.step)?,
         };
         let seq = seq.ok_or(NOT_FOUND)?;
-        self.check_readable(seq)?;
+        self.prepare_read(seq)?;
         self.send_message(seq, request.no_hdr, None).map(drop)
     }
 
@@ -182,21 +184,27 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         filters.all(|filter| scope.may_allow(filter)).then_some(()).ok_or_else(|| scope.rejection())
     }
 
-    fn check_readable(&self, seq: u64) -> Result<(), &'static str> {
-        let Some(scope) = self.scope else { return Ok(()) };
-        let subject = self.store.subject_name_of(seq);
-        subject.is_none_or(|subject| scope.allows(subject)).then_some(()).ok_or_else(|| scope.rejection())
+    /// Fails if the requester may not read a message, and while that is being loaded.
+    fn prepare_read(&mut self, seq: u64) -> Result<(), Failure> {
+        if let Some(scope) = self.scope {
+            self.store.await_index_of(seq, self.step)?;
+            if self.store.subject_name_of(seq).is_some_and(|subject| !scope.allows(subject)) {
+                return Err(scope.rejection().into());
+            }
+        }
+        Ok(self.store.await_message(seq, self.step)?)
     }
 
     /// Returns the first sequence at or after a time, which may not be assigned yet.
-    fn seq_from(&mut self, time_ns: i64) -> Result<u64, Unreadable> {
-        Ok(self.store.seq_at(time_ns)?.unwrap_or(self.store.totals().last_seq.saturating_add(1)))
+    fn seq_from(&mut self, time_ns: i64, search: &mut TimeSearch) -> Result<u64, Failure> {
+        let found = search.advance::<Failure>(self.store, time_ns, self.step)?;
+        Ok(found.unwrap_or(self.store.totals().last_seq.saturating_add(1)))
     }
 
     /// Sends the last message of each matching subject, in sequence order.
     fn send_multi_last(&mut self, request: &GetRequest, progress: &mut DirectGet) -> Result<(), Failure> {
         let up_to = match (request.up_to_time_ns, request.up_to_seq) {
-            (Some(time_ns), _) => self.seq_from(time_ns)? - 1,
+            (Some(time_ns), _) => self.seq_from(time_ns, &mut progress.search.time)? - 1,
             (None, 0) => self.store.totals().last_seq,
             (None, seq) => seq,
         };
@@ -221,10 +229,11 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
 
     /// Sends a batch of matching messages, then an end-of-batch status. A negative `batch` only counts them.
     fn send_batch(&mut self, request: &GetRequest, progress: &mut DirectGet) -> Result<(), Failure> {
-        let (DirectGet { filter, count, position, .. }, step) = (progress, self.step);
+        let (DirectGet { search, filter, count, position, .. }, step) = (progress, self.step);
         let subjects = Some(request.next_by_subj.as_bytes()).filter(|subject| !subject.is_empty());
         let filter = filter.get_or_insert_with(|| Filter::new(subjects));
-        let start = request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns))?;
+        let start =
+            request.start_time_ns.map_or(Ok(request.seq), |time_ns| self.seq_from(time_ns, &mut search.time))?;
         position.total = count.advance(self.store, filter, start, step)?;
         match position.total {
             _ if request.batch < 0 => {}
@@ -250,7 +259,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         let count_max = u64::try_from(request.batch).ok().filter(|&batch| batch > 0).unwrap_or(u64::MAX);
         while let Some(from) = position.last_seq.checked_add(1) {
             let Some(seq) = next_from(self.store, from)? else { break };
-            self.check_readable(seq)?;
+            self.prepare_read(seq)?;
             position.sent += 1;
             let size = self.send_message(seq, omit_headers, Some(position))?;
             (position.last_seq, position.bytes) = (seq, position.bytes + size);

@@ -4,13 +4,14 @@ use super::GetRequest;
 use crate::api::{ApiError, StoredMessage};
 use crate::encoding::times::format_time;
 use crate::retention::Halt;
-use crate::store::{BlockStorage, Filter, LastMatch, Step, Store, Unfinished};
+use crate::store::{BlockStorage, Filter, LastMatch, Step, Store, TimeSearch, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// The search for the message that a request selects.
 #[derive(Debug, Default)]
 pub(crate) struct MessageSearch {
     pub(super) last: LastMatch,
+    pub(super) time: TimeSearch,
     next: Option<Filter>,
 }
 
@@ -25,7 +26,9 @@ impl MessageSearch {
         if !request.last_by_subj.is_empty() {
             return Ok(self.last.advance(store, request.last_by_subj.as_bytes(), step)?);
         }
-        let from = request.start_time_ns.map_or(Ok(Some(request.seq)), |time_ns| store.seq_at(time_ns))?;
+        let from = request
+            .start_time_ns
+            .map_or(Ok(Some(request.seq)), |time_ns| self.time.advance::<Halt>(store, time_ns, step))?;
         let Some(from) = from else { return Ok(None) };
         Ok(match request.next_by_subj.as_bytes() {
             [] => store.contains(from).then_some(from),
@@ -45,7 +48,10 @@ impl MessageSearch {
             return Ok(Err(ErrorCode::BadRequest.into()));
         }
         match self.advance(store, request, step) {
-            Ok(seq) => Ok(read_message(store, seq, request)),
+            Ok(seq) => {
+                seq.map_or(Ok(()), |seq| store.await_message(seq, step))?;
+                Ok(read_message(store, seq, request))
+            }
             Err(Halt::Unreadable(cause)) => Ok(Err(cause.into())),
             Err(Halt::Unfinished) => Err(Unfinished),
         }

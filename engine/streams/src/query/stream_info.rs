@@ -63,7 +63,7 @@ impl InfoDetails {
     pub(crate) fn into_view(self, request: &InfoRequest, state: StreamState) -> StreamView {
         let total = self.subjects.total;
         StreamView {
-            state: StreamState { deleted: self.deleted.seqs, subjects: self.subjects.counts, ..state },
+            state: StreamState { deleted: self.deleted.into_json(), subjects: self.subjects.into_json(), ..state },
             total,
             offset: request.offset.min(total),
             limit: if total == 0 { 0 } else { SUBJECTS_MAX },

@@ -6,6 +6,9 @@ use crate::wal::WalFiles;
 
 /// Entries are moved if they take at most this fraction of a segment. Moving more would only fill the WAL again.
 const MOVE_BUDGET_DIVISOR: u64 = 4;
+/// Moving entries reads them from the disk, so more than this is moved only if their checkpoints have not come in time.
+const PROMPT_MOVE_BYTES_MAX: u64 = 256 << 10;
+const CHECKPOINT_WAIT_NS: u64 = 3_000_000_000;
 /// Delay between attempts to evict the same segments.
 const RETRY_NS: u64 = 250_000_000;
 
@@ -16,6 +19,9 @@ pub struct Eviction {
     flushed_to: u64,
     /// Checkpoints have been requested for segments up to this one.
     requested_to: u64,
+    /// The oldest segment at the last attempt, and when the first attempt to evict it was made.
+    oldest: Option<u64>,
+    oldest_since_ns: u64,
     due_ns: u64,
 }
 
@@ -67,7 +73,7 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         self.eviction.due_ns = now_ns + RETRY_NS;
         let requested_to = std::mem::replace(&mut self.eviction.requested_to, to).min(to);
-        let mut budget = if can_write { self.settings.segment_bytes / MOVE_BUDGET_DIVISOR } else { 0 };
+        let mut budget = if can_write { self.move_budget(now_ns) } else { 0 };
         for replica in self.replicas.values_mut() {
             let evictable = replica.retained_after().map_or(u64::MAX, |(after, _)| after);
             let Some(last) = replica.log.indexes_in(to, evictable).last() else { continue };
@@ -85,6 +91,21 @@ impl<F: WalFiles> MultiRaft<F> {
             }
         }
         self.review_retention(to, now_ns);
+    }
+
+    /// Returns how many bytes of entries this attempt may move.
+    fn move_budget(&mut self, now_ns: u64) -> u64 {
+        if std::mem::replace(&mut self.eviction.oldest, self.wal.oldest()) != self.wal.oldest() {
+            self.eviction.oldest_since_ns = now_ns;
+        }
+        let is_urgent = self.is_flushing()
+            || self.wal.space_error().is_some()
+            || now_ns >= self.eviction.oldest_since_ns + CHECKPOINT_WAIT_NS;
+        (self.settings.segment_bytes / MOVE_BUDGET_DIVISOR).min(if is_urgent {
+            u64::MAX
+        } else {
+            PROMPT_MOVE_BYTES_MAX
+        })
     }
 
     /// Removes the oldest unreferenced segments, once every group's compacted index is persisted. Returns false if

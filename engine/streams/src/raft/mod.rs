@@ -25,6 +25,7 @@
 //!   It can neither vote twice nor be counted for entries it has lost.
 //! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
 
+mod back_pressure;
 mod background;
 mod catch_up;
 mod election;

@@ -38,6 +38,8 @@ pub struct MultiRaft<F> {
     pub(super) replicas: BTreeMap<GroupId, Box<Replica>>,
     /// Groups to process in the next `ready` call.
     pub(super) dirty: Vec<GroupId>,
+    /// Groups whose stream takes no entries for now.
+    pub(super) paused: BTreeSet<GroupId>,
     pub(super) timers: Timers,
     pub(super) due_ns: u64,
     /// A group was added, removed or reconfigured, so the set of peer nodes may have changed.
@@ -83,6 +85,7 @@ impl<F: WalFiles> MultiRaft<F> {
             storage_epoch,
             replicas: BTreeMap::new(),
             dirty: Vec::new(),
+            paused: BTreeSet::new(),
             timers: Timers::default(),
             due_ns: now_ns,
             membership_changed: false,
@@ -147,6 +150,7 @@ impl<F: WalFiles> MultiRaft<F> {
             rng: &mut self.rng,
             wal_failed: self.wal.fault().is_some(),
             has_just_resumed: self.pauses.observe(now_ns, &self.settings),
+            is_paused: self.paused.contains(&group),
             outbox: &mut self.outbox,
             snapshots: &mut self.snapshots,
             changes: &mut self.changes,

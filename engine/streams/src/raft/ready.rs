@@ -15,6 +15,8 @@ use crate::wal::{FileError, LogPosition, PayloadFile, Record, Wal, WalFiles};
 
 /// Soft limit on payload bytes delivered per group in one `Ready`.
 const MAX_APPLY_BYTES: usize = 16 << 20;
+/// A stream ordinarily applies entries of this size in one step.
+const QUICKLY_APPLIED_BYTES: usize = 64 << 10;
 /// Payload bytes that a leader caches for slightly lagging followers.
 const LEADER_CACHE_BYTES: usize = 4 << 20;
 
@@ -246,7 +248,10 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Advances one group after a sync and collects its output.
     fn advance_group(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
         let Some(()) = self.with_replica(group, now_ns, |replica, ctx| replica.advance(ctx)) else { return };
-        self.deliver_committed(group, now_ns, out);
+        let is_paused = self.paused.contains(&group);
+        if !is_paused {
+            self.deliver_committed(group, now_ns, out);
+        }
         if self.with_replica(group, now_ns, |replica, ctx| replica.update_readable(ctx)) == Some(true) {
             out.readable_changed.push(group);
         }
@@ -277,7 +282,7 @@ impl<F: WalFiles> MultiRaft<F> {
         // `with_replica` marked the group dirty again. Keep it so only if work remains.
         let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
         let is_writing = self.wal.is_writing();
-        let more = unsaved && self.wal.fault().is_none() && !is_writing || replica.can_apply(is_writing);
+        let more = unsaved && self.wal.fault().is_none() && !is_writing || !is_paused && replica.can_apply(is_writing);
         if unsaved {
             self.pending_writes.groups.insert(group);
         }
@@ -317,6 +322,9 @@ impl<F: WalFiles> MultiRaft<F> {
                 };
                 bytes += data.len();
                 out.committed.push(CommittedEntry { group, index, term, data });
+            } else if bytes > QUICKLY_APPLIED_BYTES {
+                // This entry may begin a term, after which the replica counts as healthy. Its stream may pause first.
+                break;
             }
             replica.applying_index = index;
         }

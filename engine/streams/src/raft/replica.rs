@@ -26,6 +26,8 @@ pub struct Context<'a> {
     pub wal_failed: bool,
     /// This node has paused, so it does not hold their silence against its peers yet.
     pub has_just_resumed: bool,
+    /// The group's stream takes no entries for now.
+    pub is_paused: bool,
     pub outbox: &'a mut Vec<Envelope>,
     pub snapshots: &'a mut Vec<SnapshotEvent>,
     /// Completed membership changes.
@@ -426,6 +428,7 @@ impl Replica {
         self.commit = self.commit.max(append.commit.min(matched));
         // A matching append means that the leader has abandoned the snapshot. Only one that is being installed goes on.
         self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming| incoming.busy && incoming.last);
+        let matched = self.index_to_acknowledge(matched, append.matched, ctx);
         self.send(from, Message::AppendAccepted { matched, round: append.round }, ctx);
     }
 

@@ -1,21 +1,18 @@
 //! Finds the messages that have outlived their TTL or the stream's `max_age`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use super::deadlines::{Deadline, Deadlines};
 use super::Halt;
 use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
+use crate::encoding::pieces::Pieces;
 use crate::formats::Format;
 use crate::store::{BlockStorage, Step, Store, Unfinished, Unreadable, MESSAGE_WORK};
 
 /// TTL deadlines and the position of the `max_age` scan.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
-    /// Expiry time and sequence of each message with a TTL.
-    ttl_deadlines: BTreeSet<(i64, u64)>,
-    /// The same by sequence, so that a deadline goes with its message.
-    deadline_by_seq: BTreeMap<u64, i64>,
+    deadlines: Deadlines,
     /// Messages up to this sequence never expire, so the `max_age` scan skips them.
     age_exempt_until: u64,
     /// Cached sequence and timestamp of the oldest message.
@@ -35,15 +32,12 @@ struct AfterStep {
 
 impl Expiry {
     pub(super) fn add_deadline(&mut self, deadline_ns: i64, seq: u64) {
-        self.ttl_deadlines.insert((deadline_ns, seq));
-        self.deadline_by_seq.insert(seq, deadline_ns);
+        self.deadlines.insert(Deadline { time_ns: deadline_ns, seq });
     }
 
     #[inline]
     pub(super) fn on_removed(&mut self, seq: u64) {
-        if let Some(deadline_ns) = self.deadline_by_seq.remove(&seq) {
-            self.ttl_deadlines.remove(&(deadline_ns, seq));
-        }
+        self.deadlines.remove(seq);
     }
 
     /// Drops the deadlines of the messages before `first`.
@@ -53,7 +47,7 @@ impl Expiry {
         store: &Store<impl BlockStorage>,
         step: Step,
     ) -> Result<(), Unfinished> {
-        while let Some((&seq, _)) = self.deadline_by_seq.range(..first).next() {
+        while let Some(seq) = self.deadlines.lowest_seq().filter(|&seq| seq < first) {
             store.check_step(step)?;
             store.add_work(MESSAGE_WORK);
             self.on_removed(seq);
@@ -62,13 +56,13 @@ impl Expiry {
     }
 
     pub(super) fn has_deadline(&self, deadline_ns: i64, seq: u64) -> bool {
-        self.ttl_deadlines.contains(&(deadline_ns, seq))
+        self.deadlines.time_of(seq) == Some(deadline_ns)
     }
 
     /// Returns the next sequence whose TTL has passed. It stays the next until `on_removed`.
     #[inline]
     pub(super) fn next_past_deadline(&self, now_ns: i64) -> Option<u64> {
-        self.ttl_deadlines.first().filter(|(deadline_ns, _)| *deadline_ns <= now_ns).map(|(_, seq)| *seq)
+        self.deadlines.earliest().filter(|deadline| deadline.time_ns <= now_ns).map(|deadline| deadline.seq)
     }
 
     /// Returns the next message that has reached `max_age`. The caller must remove it.
@@ -79,7 +73,8 @@ impl Expiry {
         ctx: &StreamContext<'_>,
     ) -> Result<Option<u64>, Halt> {
         let (config, now_ns) = (ctx.config, ctx.time_ns);
-        while let Some((seq, time_ns)) = store.check_step(step).map(|()| self.oldest(store, config))?? {
+        while let Some((seq, time_ns)) = self.oldest(store, config, step)? {
+            store.check_step(step)?;
             if time_ns.saturating_add(config.max_age) > now_ns {
                 break;
             }
@@ -98,9 +93,11 @@ impl Expiry {
 
     pub(super) fn due_ns(&mut self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> Option<i64> {
         // The stream is asked again when an unreadable message has been repaired or removed.
-        let by_age =
-            self.oldest(store, config).unwrap_or_default().map(|(_, time_ns)| time_ns.saturating_add(config.max_age));
-        let by_ttl = self.ttl_deadlines.first().map(|(deadline_ns, _)| *deadline_ns);
+        let by_age = self
+            .oldest(store, config, Step::UNLIMITED)
+            .unwrap_or_default()
+            .map(|(_, time_ns)| time_ns.saturating_add(config.max_age));
+        let by_ttl = self.deadlines.earliest().map(|deadline| deadline.time_ns);
         by_age.into_iter().chain(by_ttl).min()
     }
 
@@ -109,13 +106,15 @@ impl Expiry {
         &mut self,
         store: &mut Store<impl BlockStorage>,
         config: &StreamConfig,
-    ) -> Result<Option<(u64, i64)>, Unreadable> {
+        step: Step,
+    ) -> Result<Option<(u64, i64)>, Halt> {
         if config.max_age <= 0 {
             return Ok(None);
         }
         let first = store.totals().first_seq.max(self.age_exempt_until + 1);
         let Some(seq) = store.next_from(first) else { return Ok(None) };
         if self.oldest.0 != seq {
+            store.await_message(seq, step)?;
             // A lost message ages with the next one until it is removed.
             let found = find_time(store, seq, |_| true)?;
             self.oldest = (seq, found.map_or(store.totals().last_time_ns, |(_, time_ns)| time_ns));
@@ -161,12 +160,8 @@ impl Expiry {
         Some(())
     }
 
-    pub(crate) fn save_deadlines(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.ttl_deadlines.len() as u64).to_le_bytes());
-        for (time_ns, seq) in &self.ttl_deadlines {
-            out.extend_from_slice(&time_ns.to_le_bytes());
-            out.extend_from_slice(&seq.to_le_bytes());
-        }
+    pub(crate) fn save_deadlines(&self, out: &mut Pieces) {
+        self.deadlines.save(out);
     }
 
     /// Releases up to 1.0 kept the deadlines of removed messages.

@@ -7,7 +7,7 @@ use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Step, Unfinished, Unreadable, MESSAGE_WORK};
+use crate::store::{BlockStorage, Step, Unfinished, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.
@@ -46,7 +46,11 @@ impl<B: BlockStorage> Contents<B> {
             let totals = self.store.totals();
             let fits = (messages_max <= 0 || totals.messages as i64 <= messages_max)
                 && (bytes_max <= 0 || totals.bytes as i64 <= bytes_max);
-            if fits || !self.remove(totals.first_seq, DELETED, ctx) {
+            if fits {
+                return Ok(());
+            }
+            self.store.await_index_of(totals.first_seq, step)?;
+            if !self.remove(totals.first_seq, DELETED, ctx) {
                 return Ok(());
             }
             self.store.check_step(step)?;
@@ -91,12 +95,12 @@ impl<B: BlockStorage> Contents<B> {
         }
         while let Some(seq) = self.expiry.next_past_deadline(ctx.time_ns) {
             self.store.check_step(step)?;
-            let marked = self.subject_to_mark(seq, ctx)?;
+            let marked = self.subject_to_mark(seq, step, ctx)?;
             self.expiry.on_removed(seq);
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
         while let Some(seq) = self.expiry.next_too_old(&mut self.store, step, ctx)? {
-            let marked = self.subject_to_mark(seq, ctx)?;
+            let marked = self.subject_to_mark(seq, step, ctx)?;
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
         Ok(())
@@ -112,12 +116,14 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     /// Returns the subject of an expired message if it leaves a delete marker, as the last one on a subject may.
-    fn subject_to_mark(&mut self, seq: u64, ctx: &StreamContext<'_>) -> Result<Option<Vec<u8>>, Unreadable> {
+    fn subject_to_mark(&mut self, seq: u64, step: Step, ctx: &StreamContext<'_>) -> Result<Option<Vec<u8>>, Halt> {
+        self.store.await_index_of(seq, step)?;
         self.store.prepare_removal(seq)?;
         let is_last = || self.store.subject_of(seq).and_then(|id| self.store.subject(id)).is_some_and(|s| s.count == 1);
         if ctx.marker_ttl_ns() <= 0 || (ctx.config.sealed && ctx.format != Format::V1) || !is_last() {
             return Ok(None);
         }
+        self.store.await_message(seq, step)?;
         let message = self.store.message_for_entry(seq)?.filter(|message| !is_marker(message.headers, ctx.format));
         Ok(message.map(|message| message.subject.to_vec()))
     }

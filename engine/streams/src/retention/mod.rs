@@ -1,5 +1,6 @@
 //! The messages and consumers of a stream, and every rule that removes a message.
 
+mod deadlines;
 mod expiry;
 mod holds;
 mod limits;
@@ -227,6 +228,7 @@ impl<B: BlockStorage> Contents<B> {
         self.store.add_work(notified);
         self.schedules.on_stored(seq, time_ns, message);
         if let Ttl::After(ns) = ttl {
+            self.store.add_work(MESSAGE_WORK);
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);
         }
         seq

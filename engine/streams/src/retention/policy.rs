@@ -126,6 +126,7 @@ impl<B: BlockStorage> Contents<B> {
                     let Some(seq) = self.store.next_from(seqs.start).filter(|&seq| seq < seqs.end) else {
                         return Ok(());
                     };
+                    self.store.await_index_of(seq, step)?;
                     self.release(seq, ReleaseCause::ConsumersChanged, ctx);
                     seqs.start = seq + 1;
                 }

@@ -106,7 +106,11 @@ impl<B: BlockStorage> Contents<B> {
         self.removals.push_back(Removal::RollUp { subject: subject.to_vec(), keep });
     }
 
-    /// Does the queued removals for a caller that cannot pause, such as a batch with further messages.
+    pub(crate) fn has_removals(&self) -> bool {
+        !self.removals.is_empty()
+    }
+
+    /// Does the queued removals for a caller that cannot pause.
     #[inline]
     pub(crate) fn finish_removals(&mut self, ctx: &mut StreamContext<'_>) {
         let finished = self.continue_removals(Step::UNLIMITED, ctx);
@@ -169,6 +173,7 @@ impl<B: BlockStorage> Contents<B> {
         while *removed < total {
             self.store.check_step(step)?;
             let Some(seq) = self.store.next_in_steps(filter, *next, step)? else { break };
+            self.store.await_index_of(seq, step)?;
             self.remove(seq, if total == 1 { DELETED } else { NO_ADVISORY }, ctx);
             (*next, *removed) = (seq + 1, *removed + 1);
         }
@@ -203,6 +208,7 @@ impl<B: BlockStorage> Contents<B> {
             let next = scan.next_seq.filter(|_| scan.exceeding > 0).and_then(|seq| self.store.next_from(seq));
             let Some(seq) = next else { return Ok(()) };
             self.store.check_step(step)?;
+            self.store.await_index_of(seq, step)?;
             self.store.add_work(2);
             scan.next_seq = Some(seq + 1);
             let subject = self.store.subject_of(seq).and_then(|id| self.store.subject(id));

@@ -132,7 +132,6 @@ fn purge_replaced(
             contents.roll_up_subject(message.subject, u64::from(is_stored));
         }
     }
-    contents.finish_removals(ctx);
     if find_header(message.headers, "Nats-Schedule-Next") == Some(b"purge") {
         if let Some(scheduler) = find_header(message.headers, "Nats-Scheduler") {
             contents.trim_subject(scheduler, 0, ctx);

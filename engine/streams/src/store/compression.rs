@@ -4,10 +4,12 @@
 //! [`PART_BYTES`] of the block, so a read decompresses little more than it needs. Parts rely on the checksums of the
 //! records inside.
 
+use std::ops::Range;
+
 use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Level};
 
 use super::damage::BlockImage;
-use super::files::{BlockStorage, FileName, StorageError};
+use super::files::{BlockStorage, FileName, LoadPriority, StorageError};
 use super::record::{self, BLOCK_HEADER_BYTES};
 use super::rewrite::{Source, Task};
 use super::segment::Segment;
@@ -76,6 +78,19 @@ pub(super) fn read<B: BlockStorage>(
         at += length;
     }
     Ok(())
+}
+
+/// Like [`BlockStorage::prefetch`], for the parts of a compressed block that hold an uncompressed `range`.
+pub(super) fn prefetch<B: BlockStorage>(blocks: &B, block: u64, range: Range<u64>) -> bool {
+    let is_loaded = |range| blocks.prefetch(FileName::Compressed(block), range, LoadPriority::High);
+    if !is_loaded(0..MAGIC.len() as u64) {
+        return false;
+    }
+    // An error is left to the read.
+    let Ok(Some((header_len, ends))) = read_part_table(blocks, block) else { return true };
+    let end_of = |parts: usize| header_len + ends[..parts.min(ends.len())].last().copied().map_or(0, u64::from);
+    let read_end = range.end as usize + blocks.read_bytes_min();
+    is_loaded(end_of(range.start as usize / PART_BYTES)..end_of(read_end.div_ceil(PART_BYTES)))
 }
 
 /// Like [`read`], with [`BlockStorage::salvage`] for an uncompressed block.
@@ -155,7 +170,7 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn erase_compressed(
         &mut self,
         (block, block_end): (u64, u32),
-        ranges: impl Iterator<Item = std::ops::Range<u64>>,
+        ranges: impl Iterator<Item = Range<u64>>,
     ) -> Result<(), StorageError> {
         let mut bytes = BlockImage::read_without_faults(&self.blocks, (block, true), 0..block_end as usize)?;
         ranges.for_each(|range| bytes.get_mut(range.start as usize..range.end as usize).unwrap_or_default().fill(0));

@@ -108,6 +108,7 @@ impl<B: BlockStorage> Store<B> {
                 return;
             }
         }
+        let selection = selection.or_else(|| self.select_finally(filter, seq, step));
         let counted =
             selection.as_ref().and_then(|selection| match seq <= selection.first.max(self.totals.first_seq) {
                 true => Some(selection.messages),
@@ -135,7 +136,7 @@ impl<B: BlockStorage> Store<B> {
             self.add_work(1);
             match selection.and_then(|selection| selection.count(segment)) {
                 Some(count) if count == 0 || (start, end) == (0, segment.slots()) => tally.matches += u64::from(count),
-                _ if segment.is_evicted() && !may_load => return,
+                _ if segment.is_evicted() && !(may_load && self.await_index(segment, step).is_ok()) => return,
                 _ => match self.index(segment) {
                     None => tally.matches += (segment.count_live(start) - segment.count_live(end)) as u64,
                     Some(index) => {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::damage::BlockImage;
 use super::erasure::Erasures;
-use super::files::{BlockStorage, FileName, StorageError};
+use super::files::{BlockStorage, FileName, LoadPriority, StorageError};
 use super::state_file::CHECKSUM_BYTES;
 use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
@@ -22,6 +22,8 @@ use crate::encoding::pieces::Pieces;
 pub struct Export {
     state: StateReader,
     files: Vec<(FileName, u64)>,
+    /// So many of the files, which are sent from the last to the first, may still have to be loaded from the disk.
+    unloaded: usize,
     blocks: Arc<BTreeSet<u64>>,
     offset: u64,
     /// The messages that the state file lists as damaged.
@@ -92,12 +94,30 @@ impl<B: BlockStorage> Store<B> {
         self.exports.push(Arc::clone(&blocks));
         Ok(Export {
             state: StateReader { pieces: image.into_shared().into(), at: 0, checksum: 0 },
+            unloaded: files.len(),
             files,
             blocks,
             offset: 0,
             corrupt: self.damage.corrupt.clone(),
             erased: self.erasures.clone(),
         })
+    }
+
+    /// Returns whether the next two chunks can be read without waiting for the disk. If not, they are being loaded.
+    pub fn prefetch_chunks(&self, export: &mut Export) -> bool {
+        // The last of the files may have been sent already.
+        while export.unloaded > export.files.len().saturating_sub(3) {
+            let is_loaded = match export.files.get(export.unloaded - 1) {
+                Some(&(FileName::Block(block), end)) => self.prefetch_block((block, end), 0..end, LoadPriority::Low),
+                Some(&(name @ FileName::Index(_), end)) => self.blocks.prefetch(name, 0..end, LoadPriority::Low),
+                _ => true,
+            };
+            if !is_loaded {
+                return false;
+            }
+            export.unloaded -= 1;
+        }
+        true
     }
 
     /// Returns the next chunk with at most `bytes_max` file bytes, or `None` at the end. Fails if it finds a

@@ -83,6 +83,15 @@ impl fmt::Display for StorageError {
 
 impl std::error::Error for StorageError {}
 
+/// How urgently a range is loaded from the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadPriority {
+    /// It is for a backlog or a snapshot, which yields to live traffic.
+    Low,
+    /// A request or an entry waits for it.
+    High,
+}
+
 /// Storage for one stream's files. Only data written since a file's last `sync` may be lost.
 pub trait BlockStorage {
     /// Writes at `offset`: the end of the file, or earlier when retrying after an error. Creates the file if needed;
@@ -112,8 +121,12 @@ pub trait BlockStorage {
     }
     /// Returns whether `read` can serve a range without waiting for the disk. If not, starts loading it. A caller that
     /// keeps asking gets true in the end, also for a range that cannot be read.
-    fn prefetch(&mut self, _name: FileName, _range: Range<u64>) -> bool {
+    fn prefetch(&self, _name: FileName, _range: Range<u64>, _priority: LoadPriority) -> bool {
         true
+    }
+    /// Does a `read` if the storage can tell in the same call that it needs no disk. Returns whether it has filled `buffer`.
+    fn read_if_cached(&self, _name: FileName, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
     }
     /// Like `read`, for a range that may contain damage. Storage that detects the damage returns unspecified bytes for
     /// it instead of an error, so the records must be verified before they are used.

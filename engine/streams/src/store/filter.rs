@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
 
+use super::selection::TooBroad;
+use super::signature::Pattern;
 use super::subjects::SubjectId;
 
 /// Cached match results.
@@ -81,6 +83,7 @@ pub struct Filter {
     prefix_len: usize,
     /// The same for the text after the last wildcard.
     suffix_len: usize,
+    pub(super) pattern: Pattern,
     /// No message from this sequence on matches. Known only to a filter that is told of every new match.
     unmatched_from: Option<u64>,
     /// Sequences without a match. The message at the end did match.
@@ -89,6 +92,7 @@ pub struct Filter {
     cache: Vec<u8>,
     epoch: u64,
     pub(super) found: Found,
+    pub(super) too_broad: TooBroad,
 }
 
 impl Filter {
@@ -106,7 +110,8 @@ impl Filter {
             [only] => (only.iter().take_while(is_literal).count(), only.iter().rev().take_while(is_literal).count()),
             _ => (0, 0),
         };
-        Self { subjects, literal, prefix_len, suffix_len, ..Self::default() }
+        let pattern = if let [only] = subjects.as_slice() { Pattern::of(only) } else { Pattern::default() };
+        Self { subjects, literal, prefix_len, suffix_len, pattern, ..Self::default() }
     }
 
     /// Promises a call of `on_match_stored` for every matching message from `seq` on.
@@ -198,7 +203,7 @@ impl Filter {
 
     /// Frees what a reader at the end of the stream does not need.
     pub(super) fn free_caches(&mut self) {
-        (self.cache, self.found.matches) = Default::default();
+        (self.cache, self.found.matches, self.too_broad) = Default::default();
     }
 
     /// Frees the match cache.

@@ -3,6 +3,7 @@
 //! `[u32 subject ID of each slot][u32 offset of each slot][u32 checksum, seeded with the block number]`
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
@@ -34,11 +35,17 @@ pub(super) fn read(blocks: &impl BlockStorage, block: u64, length: u64) -> Optio
     is_intact.then(|| Columns::new(to_u32s(subjects), to_u32s(offsets)))
 }
 
+/// Returns the part of the file that `read_extent` reads.
+pub(super) fn extent_range(segment: &Segment, slot: usize) -> Range<u64> {
+    let start = (segment.slots() + slot) as u64 * 4;
+    start..start + 8
+}
+
 /// Reads one slot's offset and length without verifying the file. The checksum of the record there must confirm them.
 pub(super) fn read_extent(blocks: &impl BlockStorage, segment: &Segment, slot: usize) -> Option<(u32, u32)> {
     // After the last offset comes the checksum.
     let mut bytes = [0; 8];
-    blocks.read(FileName::Index(segment.block), (segment.slots() + slot) as u64 * 4, &mut bytes).ok()?;
+    blocks.read(FileName::Index(segment.block), extent_range(segment, slot).start, &mut bytes).ok()?;
     let (offset, next) = (u32::from_le_bytes(*bytes.first_chunk()?), u32::from_le_bytes(*bytes.last_chunk()?));
     let end = if slot + 1 == segment.slots() { segment.end } else { next };
     (offset as usize >= BLOCK_HEADER_BYTES && offset < end && end <= segment.end).then(|| (offset, end - offset))

@@ -71,7 +71,7 @@ impl<B: BlockStorage> Store<B> {
         let segments = self.segments_from(seq).take_while(|segment| segment.first <= last);
         for (read, segment) in segments.filter(|segment| may_have(segment, id)).enumerate() {
             let Some(start) = first_live(segment, seq) else { continue };
-            if read > 0 && self.has_done(step) {
+            if read > 0 && self.has_done(step) || self.await_index(segment, step).is_err() {
                 return Searched::Until(start);
             }
             let Some(index) = self.index(segment) else { return Searched::Match(start) };

@@ -210,7 +210,7 @@ impl<B: BlockStorage> Store<B> {
         for (id, (first, last, count)) in (0..).zip(counted) {
             self.subjects.set_totals(id, first, last, count);
         }
-        (self.loading.miscounted, self.prepared_match) = (None, None);
+        (self.loading.miscounted, self.prepared_matches) = (None, None);
         self.sum_bytes();
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Lookups whose work can grow with the stream (ADR-0062).
 //!
 //! Each type holds the progress of one lookup. Its `advance` does one step, and must get the same arguments again until it
-//! returns the result. No message may be stored or removed meanwhile.
+//! returns the result, which further calls return too. No message may be stored or removed meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
@@ -11,8 +11,9 @@ use natsfleet_core::subjects::subject;
 use super::files::BlockStorage;
 use super::selection::EFFORT_MIN;
 use super::subject_order::Walk;
-use super::work::{Step, Unfinished, MESSAGE_WORK, SLOTS_PER_UNIT};
-use super::{Filter, Store, Tally};
+use super::work::{Step, Unfinished, MESSAGE_WORK};
+use super::{Filter, Store, Tally, Unreadable};
+use crate::encoding::json::{EncodedJson, Fields};
 
 /// Finds the newest message that matches a filter subject.
 ///
@@ -44,6 +45,7 @@ impl LastMatch {
                 return Ok(self.newest);
             }
             if let Some(seq) = self.scan(store, filter) {
+                (self.newest, self.walk.is_done) = (Some(seq), true);
                 return Ok(Some(seq));
             }
             store.check_step(step)?;
@@ -67,6 +69,31 @@ impl LastMatch {
             }
         }
         None
+    }
+}
+
+/// Finds the first message that was published at some time or later. It reads only the block in which that time falls.
+#[derive(Debug, Default)]
+pub(crate) struct TimeSearch {
+    /// The sequences that are left to search.
+    seqs: Option<Range<u64>>,
+}
+
+impl TimeSearch {
+    pub(crate) fn advance<E: From<Unfinished> + From<Unreadable>>(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        time_ns: i64,
+        step: Step,
+    ) -> Result<Option<u64>, E> {
+        let seqs = self.seqs.get_or_insert_with(|| {
+            let after = store.segments.partition_point(|segment| segment.first_time_ns < time_ns);
+            after.checked_sub(1).map_or(0..0, |at| store.segments[at].first..store.segments[at].end_seq())
+        });
+        store.search_time(time_ns, seqs, |store, seq| {
+            store.await_message(seq, step)?;
+            Ok(store.time_of(seq)?)
+        })
     }
 }
 
@@ -137,12 +164,17 @@ impl MatchCount {
 #[derive(Debug, Default)]
 pub(crate) struct SubjectPage {
     walk: Option<Walk>,
-    /// The number of messages of each collected subject.
-    pub(crate) counts: BTreeMap<String, u64>,
+    /// The number of messages of each collected subject, as members of a JSON object that each follow a comma.
+    members: Vec<u8>,
     pub(crate) total: usize,
 }
 
 impl SubjectPage {
+    /// Returns the number of messages by subject, unless no subject was collected.
+    pub(crate) fn into_json(self) -> Option<EncodedJson> {
+        EncodedJson::enclose(self.members, *b"{}")
+    }
+
     /// Collects the subjects at the `wanted` positions in the order of their names.
     pub(crate) fn advance(
         &mut self,
@@ -161,8 +193,8 @@ impl SubjectPage {
         });
         for subject in store.subjects.continue_walk(filter, &mut *walk, (&store.work, step)) {
             if wanted.contains(&self.total) {
-                store.add_work(MESSAGE_WORK / 2);
-                self.counts.insert(String::from_utf8_lossy(subject.name()).into(), subject.count);
+                store.add_work(MESSAGE_WORK / 8);
+                Fields(&mut self.members).string(",", subject.name()).number(":", subject.count);
             } else if all_match {
                 self.total = store.subjects.len();
                 return Ok(());
@@ -178,10 +210,17 @@ impl SubjectPage {
 pub(crate) struct DeletedList {
     /// All deleted sequences before this one are listed.
     from: u64,
-    pub(crate) seqs: Vec<u64>,
+    count: usize,
+    /// The items of a JSON array, each after a comma.
+    items: Vec<u8>,
 }
 
 impl DeletedList {
+    /// Returns the list, unless it is empty.
+    pub(crate) fn into_json(self) -> Option<EncodedJson> {
+        EncodedJson::enclose(self.items, *b"[]")
+    }
+
     /// Lists the first `count_max` of them.
     pub(crate) fn advance(
         &mut self,
@@ -191,30 +230,39 @@ impl DeletedList {
     ) -> Result<(), Unfinished> {
         self.from = self.from.max(store.totals.first_seq);
         for segment in store.segments_from(self.from) {
-            self.list(store, segment.first, count_max);
+            self.list(store, segment.first, (count_max, step))?;
             if u64::from(segment.live) < segment.end_seq() - segment.first {
                 for slot in (segment.slot_from(self.from)..segment.slots()).filter(|&slot| segment.is_live(slot)) {
-                    self.list(store, segment.seq(slot), count_max);
-                    self.from += 1;
+                    self.list(store, segment.seq(slot), (count_max, step))?;
+                    self.from = segment.seq(slot) + 1;
+                    store.add_work((slot % 4 == 0).into());
+                    store.check_step(step)?;
                 }
-                store.add_work(segment.slots() as u64 / 4);
-                self.list(store, segment.end_seq(), count_max);
+                self.list(store, segment.end_seq(), (count_max, step))?;
             }
             self.from = segment.end_seq();
-            if self.seqs.len() == count_max {
+            if self.count == count_max {
                 return Ok(());
             }
             store.check_step(step)?;
         }
-        self.list(store, store.totals.last_seq + 1, count_max);
-        Ok(())
+        self.list(store, store.totals.last_seq + 1, (count_max, step))
     }
 
     /// Lists the sequences before `end` that were not examined yet.
-    fn list(&mut self, store: &Store<impl BlockStorage>, end: u64, count_max: usize) {
-        let before = self.seqs.len();
-        self.seqs.extend((self.from..end).take(count_max - before));
-        store.add_work(((self.seqs.len() - before) / SLOTS_PER_UNIT) as u64);
-        self.from = self.from.max(end);
+    #[inline]
+    fn list(
+        &mut self,
+        store: &Store<impl BlockStorage>,
+        end: u64,
+        (count_max, step): (usize, Step),
+    ) -> Result<(), Unfinished> {
+        while self.from < end && self.count < count_max {
+            Fields(&mut self.items).number(",", self.from);
+            (self.from, self.count) = (self.from + 1, self.count + 1);
+            store.add_work(1);
+            store.check_step(step)?;
+        }
+        Ok(())
     }
 }

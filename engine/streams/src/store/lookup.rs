@@ -1,5 +1,6 @@
 //! Message lookup by sequence and time, and of the last messages of subjects.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
@@ -10,12 +11,11 @@ use super::subjects::Subject;
 use super::work::{Step, Unfinished};
 use super::{Store, Totals, Unreadable};
 
-/// The newest message that matched a filter subject when the store had these totals.
+/// The newest message that matched each of some filter subjects when the store had these totals.
 #[derive(Debug)]
-pub(super) struct PreparedMatch {
-    filter: Vec<u8>,
+pub(super) struct PreparedMatches {
     totals: Totals,
-    seq: Option<u64>,
+    by_filter: BTreeMap<Vec<u8>, Option<u64>>,
 }
 
 impl<B: BlockStorage> Store<B> {
@@ -57,32 +57,25 @@ impl<B: BlockStorage> Store<B> {
         .unwrap_or(i64::MIN)
     }
 
-    /// The first message published at `time_ns` or later. It reads only the block in which that time falls.
-    pub fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, Unreadable> {
-        let after = self.segments.partition_point(|segment| segment.first_time_ns < time_ns);
-        let block = after.checked_sub(1).map_or(0..0, |at| self.segments[at].first..self.segments[at].end_seq());
-        self.search_time(time_ns, block, Self::time_of)
-    }
-
     /// Pins the messages that [`Store::pinned_seq_at`] reads.
     pub(crate) fn pin_seq_at(&mut self, time_ns: i64) -> Result<(), Unreadable> {
         let pin = |store: &mut Self, seq| store.pin(seq).map(|()| store.pinned(seq).map(|message| message.time_ns));
-        self.search_time(time_ns, self.totals.first_seq..self.totals.last_seq + 1, pin).map(drop)
+        self.search_time(time_ns, &mut (self.totals.first_seq..self.totals.last_seq + 1), pin).map(drop)
     }
 
-    /// Like `seq_at`, while an entry is applied. Timestamps are out of order after a clock step, and the result then
+    /// Like a [`super::TimeSearch`], while an entry is applied. Timestamps are out of order after a clock step, and the result then
     /// depends on which messages are read. This search therefore ignores the blocks, which differ between replicas.
     pub(crate) fn pinned_seq_at(&mut self, time_ns: i64) -> Option<u64> {
         let time_of = |store: &mut Self, seq| Ok::<_, Infallible>(store.pinned(seq).map(|message| message.time_ns));
-        let Ok(found) = self.search_time(time_ns, self.totals.first_seq..self.totals.last_seq + 1, time_of);
+        let Ok(found) = self.search_time(time_ns, &mut (self.totals.first_seq..self.totals.last_seq + 1), time_of);
         found
     }
 
     /// Returns the first message of `seqs` that is not older than `time_ns`, or else the first one after them.
-    fn search_time<E>(
+    pub(super) fn search_time<E>(
         &mut self,
         time_ns: i64,
-        mut seqs: Range<u64>,
+        seqs: &mut Range<u64>,
         mut time_of: impl FnMut(&mut Self, u64) -> Result<Option<i64>, E>,
     ) -> Result<Option<u64>, E> {
         while !seqs.is_empty() {
@@ -106,10 +99,18 @@ impl<B: BlockStorage> Store<B> {
 
     /// The newest message whose subject matches, wildcards included.
     pub fn last_matching(&self, filter: &[u8]) -> Option<u64> {
-        match &self.prepared_match {
-            Some(prepared) if prepared.filter == filter && prepared.totals == self.totals => prepared.seq,
-            _ => LastMatch::default().advance(self, filter, Step::UNLIMITED).unwrap_or_default(),
-        }
+        let search = || LastMatch::default().advance(self, filter, Step::UNLIMITED).unwrap_or_default();
+        self.prepared_match(filter).copied().unwrap_or_else(search)
+    }
+
+    fn prepared_match(&self, filter: &[u8]) -> Option<&Option<u64>> {
+        self.prepared_matches.as_ref().filter(|prepared| prepared.totals == self.totals)?.by_filter.get(filter)
+    }
+
+    /// Drops the results of [`Store::prepare_last_matching`].
+    #[inline]
+    pub(crate) fn forget_prepared_matches(&mut self) {
+        self.prepared_matches = None;
     }
 
     /// Does one step of a search, whose result [`Store::last_matching`] then has until a message is stored or removed.
@@ -119,8 +120,15 @@ impl<B: BlockStorage> Store<B> {
         search: &mut LastMatch,
         step: Step,
     ) -> Result<(), Unfinished> {
-        let seq = search.advance(self, filter, step)?;
-        self.prepared_match = Some(Box::new(PreparedMatch { filter: filter.to_vec(), totals: self.totals, seq }));
+        if self.prepared_match(filter).is_some() {
+            return Ok(());
+        }
+        self.check_step(step)?;
+        let (seq, totals) = (search.advance(self, filter, step)?, self.totals);
+        *search = LastMatch::default();
+        self.prepared_matches.take_if(|prepared| prepared.totals != totals);
+        let empty = || Box::new(PreparedMatches { totals, by_filter: BTreeMap::new() });
+        self.prepared_matches.get_or_insert_with(empty).by_filter.insert(filter.to_vec(), seq);
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ mod compact;
 mod compression;
 mod count;
 mod damage;
+mod disk_waits;
 mod erasure;
 mod export;
 mod files;
@@ -42,6 +43,7 @@ mod search;
 mod segment;
 mod selection;
 mod seq_set;
+mod signature;
 mod state_file;
 mod subject_names;
 mod subject_order;
@@ -53,6 +55,7 @@ mod tail;
 pub(crate) mod tests;
 mod work;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -62,11 +65,11 @@ pub use checkpoint_writes::CheckpointWrites;
 pub use count::Tally;
 pub(crate) use damage::UNKNOWN_SUBJECT;
 pub use export::{import, Export};
-pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
+pub use files::{BlockStorage, FileName, LoadPriority, MemoryBlocks, StorageError};
 pub use filter::Filter;
 pub use index_cache::IndexCache;
 pub(crate) use last_messages::LastMessages;
-pub(crate) use long_lookups::{DeletedList, LastMatch, LastPerSubject, MatchCount, SubjectPage};
+pub(crate) use long_lookups::{DeletedList, LastMatch, LastPerSubject, MatchCount, SubjectPage, TimeSearch};
 pub(crate) use planned::BlockDraft;
 pub use prefetch::ReadWindow;
 pub use read::Unreadable;
@@ -90,7 +93,7 @@ use rewrite::Rewrites;
 use segment::{Segment, SLOTS_MAX};
 use subjects::Subjects;
 use tail::Tail;
-use work::Work;
+use work::{Work, APPEND_WORK, NEW_SUBJECT_WORK};
 
 /// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
@@ -152,7 +155,7 @@ pub struct Totals {
 #[derive(Debug)]
 pub struct Store<B: BlockStorage> {
     blocks: B,
-    prepared_match: Option<Box<lookup::PreparedMatch>>,
+    prepared_matches: Option<Box<lookup::PreparedMatches>>,
     options: StoreOptions,
     totals: Totals,
     segments: VecDeque<Segment>,
@@ -161,6 +164,8 @@ pub struct Store<B: BlockStorage> {
     loading: Loading,
     single_reads: SingleReads,
     work: Work,
+    /// The current step has ended early, because another thread is loading what it needs.
+    awaits_disk: Cell<bool>,
     /// The end of the last block that `remove_before` has tried to remove as a whole. A later step does not try again.
     examined_until: u64,
     /// Write buffer of the last segment, while `has_active_block` is set.
@@ -219,10 +224,11 @@ impl<B: BlockStorage> Store<B> {
             loading: Loading::default(),
             single_reads: SingleReads::default(),
             work: Work::default(),
+            awaits_disk: Cell::new(false),
             examined_until: 0,
             block_list_bytes: 0,
             blocks,
-            prepared_match: None,
+            prepared_matches: None,
             options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
             segments: VecDeque::new(),
@@ -351,6 +357,7 @@ impl<B: BlockStorage> Store<B> {
             }
             Some(std::mem::replace(&mut entry.last, seq)).filter(|_| entry.count > 1)
         });
+        self.add_work(APPEND_WORK + if previous.is_none() { NEW_SUBJECT_WORK } else { 0 });
         if let Some((segment, slot)) = previous.and_then(|previous| self.locate(previous)) {
             if let Some(segment) = self.segments.get_mut(segment) {
                 segment.link(slot, seq);
@@ -524,6 +531,9 @@ impl<B: BlockStorage> Store<B> {
         if segment.live == 0 {
             if let Some(segment) = self.segments.remove(at) {
                 self.retire_segment(&segment);
+            }
+            if at == 0 {
+                self.load_oldest_indexes();
             }
         } else if !(segment.has_file() && self.options.prefers_dense(segment.live.into(), segment.slots() as u64))
             && segment.make_sparse()

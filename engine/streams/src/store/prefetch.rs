@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::cache::PAGE_MAX;
-use super::files::{BlockStorage, FileName};
+use super::files::{BlockStorage, FileName, LoadPriority};
 use super::segment::Index;
 use super::{index_file, Store};
 
@@ -67,7 +67,8 @@ impl<B: BlockStorage> Store<B> {
         let located = self.locate(seq).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)));
         let Some((segment, slot)) = located else { return Some(seq + 1) };
         let index_range = 0..index_file::file_bytes(segment);
-        if segment.is_evicted() && !self.blocks.prefetch(FileName::Index(segment.block), index_range) {
+        if segment.is_evicted() && !self.blocks.prefetch(FileName::Index(segment.block), index_range, LoadPriority::Low)
+        {
             return None;
         }
         // An error is left to the read.
@@ -78,12 +79,24 @@ impl<B: BlockStorage> Store<B> {
         }
         let (last, range) = window_of(&index, segment.end, slot, bytes);
         drop(index);
-        let is_loaded = match self.compressed.contains(&segment.block) {
+        self.prefetch_block((segment.block, segment.end.into()), range, LoadPriority::Low)
+            .then(|| segment.seq(last) + 1)
+    }
+
+    /// Like [`BlockStorage::prefetch`], for a range of a block that may be compressed.
+    pub(super) fn prefetch_block(&self, (block, end): (u64, u64), range: Range<u64>, priority: LoadPriority) -> bool {
+        match self.compressed.contains(&block) {
             // Only the file's header tells where a message is.
-            true => self.blocks.prefetch(FileName::Compressed(segment.block), 0..u64::from(segment.end)),
-            false => self.blocks.prefetch(FileName::Block(segment.block), range),
-        };
-        is_loaded.then(|| segment.seq(last) + 1)
+            true => self.blocks.prefetch(FileName::Compressed(block), 0..end, priority),
+            false => self.blocks.prefetch(FileName::Block(block), range, priority),
+        }
+    }
+
+    /// Starts loading the indexes that a limit needs next, because a publish cannot pause in the middle of its removals.
+    pub(super) fn load_oldest_indexes(&self) {
+        for segment in self.segments.iter().take(2).filter(|segment| segment.is_evicted()) {
+            self.blocks.prefetch(FileName::Index(segment.block), 0..index_file::file_bytes(segment), LoadPriority::Low);
+        }
     }
 }
 

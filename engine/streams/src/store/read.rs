@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message};
+use super::segment::Segment;
 use super::tail::Tail;
 use super::{index_file, Store, Subject};
 
@@ -15,6 +16,13 @@ const SINGLE_READS_MAX: u32 = 32;
 pub(super) struct SingleReads {
     block: u64,
     count: u32,
+}
+
+impl SingleReads {
+    /// Returns whether the next read from a block loads its index.
+    pub(super) fn is_exhausted(&self, block: u64) -> bool {
+        self.block == block && self.count >= SINGLE_READS_MAX
+    }
 }
 
 /// A message exists but cannot be read now. The store has noted it for repair.
@@ -92,6 +100,13 @@ impl<B: BlockStorage> Store<B> {
         })
     }
 
+    /// Returns how much of a block is in its file. No read may go further.
+    #[inline]
+    pub(super) fn flushed_end(&self, segment: &Segment) -> u64 {
+        let mut unwritten = self.unwritten_tails.iter().chain(self.has_active_block.then_some(&self.tail));
+        unwritten.find(|tail| tail.block == segment.block).map_or(u64::from(segment.end), Tail::written_to)
+    }
+
     #[inline]
     fn read_slot(&mut self, at: usize, slot: usize, seq: u64) -> Result<Message<'_>, Unreadable> {
         let (offset, length) = self.find_record(at, slot, seq)?;
@@ -106,9 +121,7 @@ impl<B: BlockStorage> Store<B> {
         if let Some(message) = in_memory.and_then(record::read).filter(|message| message.seq == seq) {
             return Ok(message);
         }
-        // Do not read ahead past the flushed part of the block.
-        let mut unwritten = self.unwritten_tails.iter().chain(self.has_active_block.then_some(&self.tail));
-        let end = unwritten.find(|tail| tail.block == block).map_or(u64::from(segment.end), Tail::written_to);
+        let end = self.flushed_end(segment);
         let compressed = self.compressed.contains(&block);
         let read = self.pages.get(&self.blocks, (block, end, compressed), start.saturating_sub(4), length + 4);
         let system_error = match read.map(|bytes| record::verify(bytes, block)) {
@@ -146,7 +159,12 @@ impl<B: BlockStorage> Store<B> {
 
     /// Iterates over the messages of a subject, newest first.
     pub(crate) fn seqs_of(&self, Subject { id, from, last, .. }: Subject<'_>) -> impl Iterator<Item = u64> + '_ {
-        std::iter::successors(Some(last), move |&seq| (seq > from).then(|| self.previous_of(id, seq))?)
+        // Most callers stop at the newest, and `successors` would already have searched for the one before it.
+        let mut seq = last;
+        std::iter::once(last).chain(std::iter::from_fn(move || {
+            seq = (seq > from).then(|| self.previous_of(id, seq))??;
+            Some(seq)
+        }))
     }
 
     /// Pins the last message of a subject, if it has any.
@@ -202,6 +220,7 @@ impl<B: BlockStorage> Store<B> {
             next = self.next_from(seq + 1);
         }
         self.drop_caches();
+        self.add_work((bytes / 32) as u64);
         if let Some(seq) = next {
             // The next call then does not wait for the disk.
             self.load_from(seq, bytes_max as u32);

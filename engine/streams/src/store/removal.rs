@@ -1,8 +1,9 @@
 //! Removes messages from the index, singly or by whole blocks. Their files go with later checkpoints.
 
 use super::files::BlockStorage;
+use super::segment::Segment;
 use super::subjects::SubjectId;
-use super::summary::{count_by_subject, SubjectCount};
+use super::summary::{count_by_subject, SubjectCount, SubjectSummary};
 use super::work::{Step, Unfinished, MESSAGE_WORK, SEEK_WORK, SLOTS_PER_UNIT, STEP_WORK};
 use super::Store;
 
@@ -56,6 +57,10 @@ impl<B: BlockStorage> Store<B> {
         while self.totals.messages > 0 && self.totals.first_seq < seq {
             self.check_step(step)?;
             let end = self.segments.front().map_or(seq, |segment| segment.end_seq());
+            let is_summarized = |segment: &Segment| segment.summary.as_ref().is_some_and(SubjectSummary::is_exact);
+            if end > seq || !self.segments.front().is_some_and(is_summarized) {
+                self.await_index_of(self.totals.first_seq, step)?;
+            }
             if end <= seq
                 && std::mem::replace(&mut self.examined_until, end) < end
                 && self.remove_first_block().is_some()

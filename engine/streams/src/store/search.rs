@@ -83,18 +83,22 @@ impl<B: BlockStorage> Store<B> {
     }
 
     fn search(&self, filter: &mut Filter, mut seq: u64, step: Step) -> Searched {
+        let mut selection = None;
         for effort in self.efforts(step) {
             match self.scan_for_matches(filter, None, seq, self.begin_step(effort), effort >= LOAD_WORK) {
                 Searched::Until(end) if filter.found.is_empty() && end <= self.totals.last_seq => seq = end,
                 searched => return searched,
             }
-            let Some(selection) = self.select(filter, seq, effort) else { continue };
-            return match self.gather(&selection, seq) {
-                Some(matches) => filter.found.keep_first(matches).map_or(Searched::TO_END, Searched::Until),
-                None => self.scan_for_matches(filter, Some(&selection), seq, step, true),
-            };
+            selection = self.select(filter, seq, effort);
+            if selection.is_some() {
+                break;
+            }
         }
-        self.scan_for_matches(filter, None, seq, step, true)
+        let selection = selection.or_else(|| self.select_finally(filter, seq, step));
+        match selection.as_ref().and_then(|selection| self.gather(selection, seq)) {
+            Some(matches) => filter.found.keep_first(matches).map_or(Searched::TO_END, Searched::Until),
+            None => self.scan_for_matches(filter, selection.as_ref(), seq, step, true),
+        }
     }
 
     /// Scans the indexes from `seq` on until it has found a match or the step has ended. With a selection it goes on for
@@ -114,7 +118,8 @@ impl<B: BlockStorage> Store<B> {
                 continue;
             }
             let Some(start) = first_live(segment, seq) else { continue };
-            if segment.is_evicted() && !(may_load && filter.found.is_empty()) {
+            if segment.is_evicted() && !(may_load && filter.found.is_empty() && self.await_index(segment, step).is_ok())
+            {
                 return Searched::Until(start);
             }
             let Some(index) = self.index(segment) else { return Searched::Match(start) };

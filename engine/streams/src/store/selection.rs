@@ -8,13 +8,21 @@ use std::cell::OnceCell;
 use super::files::BlockStorage;
 use super::segment::Segment;
 use super::subjects::SubjectId;
-use super::work::{Step, SLOTS_PER_UNIT, STEP_WORK};
+use super::work::{Step, SIGNATURES_PER_UNIT, SLOTS_PER_UNIT, STEP_WORK};
 use super::{Filter, Store};
 
 /// The work of a lookup's first attempt.
 pub(super) const EFFORT_MIN: u64 = 64;
 /// Following one link between messages.
 const LINK_WORK: u64 = 4;
+
+/// An effort that does not suffice to select a filter's subjects, as long as the stream has at least so many. It keeps a
+/// long scan from trying again in each step.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TooBroad {
+    effort: u64,
+    subjects: usize,
+}
 
 /// The matching subjects that have a message from some sequence on.
 #[derive(Debug)]
@@ -75,7 +83,25 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Collects the matching subjects that have a message at or after `seq`, unless that takes more than `effort`.
-    pub(super) fn select(&self, filter: &Filter, seq: u64, effort: u64) -> Option<Selection> {
+    pub(super) fn select(&self, filter: &mut Filter, seq: u64, effort: u64) -> Option<Selection> {
+        let TooBroad { effort: failed_effort, subjects } = filter.too_broad;
+        if effort <= failed_effort && self.subjects.len() >= subjects {
+            return None;
+        }
+        let selection = self.collect_subjects(filter, seq, effort);
+        if selection.is_none() {
+            // The efforts of later steps differ a little.
+            filter.too_broad = TooBroad { effort: effort + effort / 4, subjects: self.subjects.len() * 7 / 8 };
+        }
+        selection
+    }
+
+    /// Makes a lookup's last attempt to select, with half of what is left of the step.
+    pub(super) fn select_finally(&self, filter: &mut Filter, seq: u64, step: Step) -> Option<Selection> {
+        self.select(filter, seq, self.work.left_in(step) / 2)
+    }
+
+    fn collect_subjects(&self, filter: &Filter, seq: u64, effort: u64) -> Option<Selection> {
         let (attempt, mut ids) = (self.begin_step(effort), Vec::new());
         for one in filter.subjects() {
             let matching = self.subjects.matching(one, (&self.work, attempt));
@@ -130,9 +156,12 @@ impl<B: BlockStorage> Store<B> {
         let mut names_read = 0;
         let mask = slots.iter().rev().fold(0, |mask, &id| {
             let name = || self.subjects.get(id).map(|subject| subject.name()).inspect(|_| names_read += 1);
-            mask << 1 | u64::from(filter.matches_id(id, self.subjects.epoch, name))
+            mask << 1
+                | u64::from(
+                    self.subjects.may_match(id, filter.pattern) && filter.matches_id(id, self.subjects.epoch, name),
+                )
         });
-        self.add_work(names_read + slots.len().div_ceil(SLOTS_PER_UNIT / 4) as u64);
+        self.add_work(2 * names_read + slots.len().div_ceil(SIGNATURES_PER_UNIT) as u64);
         mask
     }
 }

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use super::signature::{Pattern, Signature};
 use super::subjects::SubjectId;
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
@@ -32,6 +33,7 @@ pub(super) struct Entry {
 struct Page {
     names: Arc<Vec<u8>>,
     entries: Vec<Entry>,
+    signatures: Vec<Signature>,
     /// It still holds the name of a released ID.
     has_released: bool,
 }
@@ -64,6 +66,13 @@ impl SubjectNames {
         self.pages.get_mut(id as usize / PAGE_IDS)?.entries.get_mut(id as usize % PAGE_IDS)
     }
 
+    /// Returns false for an unknown ID, and for most that the pattern's filter does not match.
+    #[inline]
+    pub(super) fn may_match(&self, id: SubjectId, pattern: Pattern) -> bool {
+        let page = self.pages.get(id as usize / PAGE_IDS);
+        page.and_then(|page| page.signatures.get(id as usize % PAGE_IDS)).is_some_and(|&each| pattern.admits(each))
+    }
+
     /// Returns an empty name for an unknown ID.
     #[inline]
     pub(super) fn name(&self, id: SubjectId) -> &[u8] {
@@ -77,7 +86,7 @@ impl SubjectNames {
         if id.is_multiple_of(PAGE_IDS) {
             // The first page grows as needed, because most streams have few subjects.
             let entries = Vec::with_capacity(if id == 0 { 0 } else { PAGE_IDS });
-            self.pages.push(Page { entries, ..Page::default() });
+            self.pages.push(Page { signatures: Vec::with_capacity(entries.capacity()), entries, ..Page::default() });
         }
         let offset = self.change_page(id / PAGE_IDS, |names| {
             let offset = push_name(names, name);
@@ -87,6 +96,7 @@ impl SubjectNames {
             offset
         });
         self.pages[id / PAGE_IDS].entries.push(Entry { offset, length: name.len() as u16, ..Entry::default() });
+        self.pages[id / PAGE_IDS].signatures.push(Signature::of(name));
         self.len += 1;
         id as SubjectId
     }
@@ -94,6 +104,7 @@ impl SubjectNames {
     /// Gives a name an unused ID.
     pub(super) fn replace(&mut self, id: SubjectId, name: &[u8]) {
         let (page, at, length) = (id as usize / PAGE_IDS, id as usize % PAGE_IDS, name.len() as u16);
+        self.pages[page].signatures[at] = Signature::of(name);
         let entries = &mut self.pages[page].entries;
         let offset = entries[at].offset;
         let old = std::mem::replace(&mut entries[at], Entry { offset, length, ..Entry::default() });
@@ -155,7 +166,9 @@ impl SubjectNames {
     }
 
     pub(super) fn footprint_bytes(&self) -> usize {
-        self.page_bytes + self.len * size_of::<Entry>() + self.pages.capacity() * size_of::<Page>()
+        self.page_bytes
+            + self.len * (size_of::<Entry>() + size_of::<Signature>())
+            + self.pages.capacity() * size_of::<Page>()
     }
 }
 

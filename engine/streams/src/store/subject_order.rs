@@ -7,9 +7,10 @@ use std::borrow::BorrowMut;
 
 use natsfleet_core::subjects::subject;
 
+use super::signature::Pattern;
 use super::subject_names::SubjectNames;
 use super::subjects::SubjectId;
-use super::work::{Step, Work, SEEK_WORK};
+use super::work::{Step, Work, SEEK_WORK, SIGNATURES_PER_UNIT};
 
 const LEAF_IDS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// A search costs as much as looking at several names, so it follows only after this many mismatches in a row.
@@ -110,7 +111,7 @@ impl SubjectOrder {
     ) -> impl Iterator<Item = SubjectId> + 'a {
         let prefix = literal_prefix(filter);
         let matches_rest = &filter[prefix.len()..] == b">";
-        let (mut mismatches, mut target) = (0, Vec::new());
+        let (pattern, mut mismatches, mut target) = (Pattern::of(filter), 0, Vec::new());
         std::iter::from_fn(move || {
             let Walk { next, is_done } = walk.borrow_mut();
             let position = next.get_or_insert_with(|| {
@@ -138,6 +139,11 @@ impl SubjectOrder {
                 if mismatches >= MISMATCHES_BEFORE_SEEK && next_candidate(filter, name, &mut target) {
                     work.add(SEEK_WORK);
                     (*position, mismatches) = (self.position_of(&target, names), 0);
+                } else if let Some((_, between)) = leaf.and_then(|leaf| leaf.ids[position.at..].split_last()) {
+                    // The last name of a leaf is always read, which shows whether the prefix has ended.
+                    let skipped = between.iter().take_while(|&&id| !names.may_match(id, pattern)).count();
+                    work.add((skipped / SIGNATURES_PER_UNIT) as u64);
+                    position.at += skipped;
                 }
             }
             None

@@ -9,6 +9,7 @@ use natsfleet_core::subjects::subject;
 use std::borrow::BorrowMut;
 use std::hash::BuildHasher;
 
+use super::signature::{Pattern, TokenCounts};
 use super::subject_names::{Entry, SubjectNames};
 use super::subject_order::{literal_prefix, SubjectOrder, Walk};
 use super::subject_table::SubjectTable;
@@ -49,6 +50,7 @@ pub(super) struct Subjects {
     ids: SubjectTable,
     order: SubjectOrder,
     names: SubjectNames,
+    token_counts: TokenCounts,
     /// Reusable IDs, refilled from `released` in batches.
     free: Vec<SubjectId>,
     released: Vec<SubjectId>,
@@ -65,6 +67,7 @@ impl Subjects {
             ids: SubjectTable::with_capacity(0),
             order: SubjectOrder::default(),
             names: SubjectNames::default(),
+            token_counts: TokenCounts::default(),
             free: Vec::new(),
             released: Vec::new(),
             hash: seeded_state(seed),
@@ -85,7 +88,7 @@ impl Subjects {
     /// Restores the table from a checkpoint's names. The totals are not among them.
     pub(super) fn restore(seed: u64, rest: &mut Reader<'_>) -> Option<Self> {
         let mut subjects = Self { names: SubjectNames::restore(rest)?, ..Self::new(seed) };
-        let Self { ids, names, free, hash, .. } = &mut subjects;
+        let Self { ids, names, token_counts, free, hash, .. } = &mut subjects;
         *ids = SubjectTable::with_capacity(names.len());
         let all = 0..names.len() as SubjectId;
         for id in all.clone() {
@@ -93,6 +96,7 @@ impl Subjects {
                 free.push(id);
                 continue;
             }
+            *token_counts.of(names.name(id)) += 1;
             ids.insert(hash.hash_one(names.name(id)) as u32, id);
         }
         subjects.order = SubjectOrder::new(all.filter(|&id| !names.name(id).is_empty()), names);
@@ -127,6 +131,7 @@ impl Subjects {
         let reused = self.free.pop().inspect(|&id| self.names.replace(id, name));
         let id = reused.unwrap_or_else(|| self.names.push(name));
         self.ids.insert(short_hash, id);
+        *self.token_counts.of(name) += 1;
         self.order.insert(id, &self.names);
         id
     }
@@ -135,6 +140,12 @@ impl Subjects {
     pub(super) fn get(&self, id: SubjectId) -> Option<Subject<'_>> {
         let Entry { first, last, count, .. } = self.entry(id)?;
         Some(Subject { name: self.names.name(id), id, from: first.get(), last: *last, count: *count })
+    }
+
+    /// See [`SubjectNames::may_match`].
+    #[inline]
+    pub(super) fn may_match(&self, id: SubjectId, pattern: Pattern) -> bool {
+        self.names.may_match(id, pattern)
     }
 
     #[inline]
@@ -161,6 +172,7 @@ impl Subjects {
     pub(super) fn release(&mut self, id: SubjectId) {
         let short_hash = self.hash.hash_one(self.names.name(id)) as u32;
         if self.ids.remove(short_hash, id) {
+            *self.token_counts.of(self.names.name(id)) -= 1;
             self.order.remove(id, &self.names);
             self.names.release(id);
             self.released.push(id);
@@ -214,11 +226,12 @@ impl Subjects {
         ids.filter_map(|id| self.get(id)).filter(|subject| subject.count > 0)
     }
 
-    /// Returns true if a filter subject ends in `>` after a literal prefix that all subjects have.
+    /// Returns true if a filter subject has a literal prefix that all subjects have, and then only wildcards that they fit.
     pub(super) fn all_match(&self, filter: &[u8]) -> bool {
         let prefix = literal_prefix(filter);
         let mut ends = self.in_order().next().into_iter().chain(self.in_order().next_back());
-        &filter[prefix.len()..] == b">" && ends.all(|id| self.names.name(id).starts_with(prefix))
+        (&filter[prefix.len()..] == b">" || self.token_counts.all_fit(filter, prefix))
+            && ends.all(|id| self.names.name(id).starts_with(prefix))
     }
 
     /// Returns the memory that the table takes.
@@ -232,7 +245,7 @@ impl Subjects {
 
     /// Removes all subjects and frees their memory.
     pub(super) fn clear(&mut self) {
-        (self.order, self.names, self.free, self.released) = Default::default();
+        (self.order, self.names, self.token_counts, self.free, self.released) = Default::default();
         self.ids = SubjectTable::with_capacity(0);
         self.epoch += 1;
     }

@@ -77,6 +77,11 @@ impl SubjectSummary {
         Some(count)
     }
 
+    /// Returns whether `exact_counts` has a result.
+    pub(super) fn is_exact(&self) -> bool {
+        self.0.iter().all(|range| range.messages == 0 || range.first == range.last)
+    }
+
     /// Returns the messages of each subject, unless some subjects share a range.
     pub(super) fn exact_counts(&self) -> Option<Vec<SubjectCount>> {
         self.0.iter().filter(|range| range.messages > 0).map(IdRange::as_count).collect()

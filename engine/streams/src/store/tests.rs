@@ -130,9 +130,16 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     for count_max in [2, usize::MAX] {
         let mut list = DeletedList::default();
         while list.advance(store, count_max, store.begin_step(1)).is_err() {}
-        assert_eq!(list.seqs, deleted[..deleted.len().min(count_max)]);
+        let listed: Vec<u64> = list.into_json().map_or(Vec::new(), |json| serde_json::from_slice(&json.0).unwrap());
+        assert_eq!(listed, deleted[..deleted.len().min(count_max)]);
     }
     assert_eq!(store.take_miss(), None);
+}
+
+impl<B: BlockStorage> Store<B> {
+    fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, crate::retention::Halt> {
+        super::TimeSearch::default().advance(self, time_ns, super::Step::UNLIMITED)
+    }
 }
 
 fn headers_of(stored: &ModelMessage) -> &'static [u8] {

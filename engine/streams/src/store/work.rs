@@ -14,8 +14,14 @@ pub const STEP_WORK: u64 = 1 << 16;
 pub(super) const LOAD_WORK: u64 = STEP_WORK / 4;
 /// Reading, checking or removing one message.
 pub(crate) const MESSAGE_WORK: u64 = 16;
+/// Storing one message on a known subject.
+pub(super) const APPEND_WORK: u64 = 3;
+/// Adding a subject to the hash table and to the order.
+pub(super) const NEW_SUBJECT_WORK: u64 = 20;
 /// One search in the ordered subjects.
 pub(super) const SEEK_WORK: u64 = 16;
+/// This many signatures of subjects are tested for one unit.
+pub(super) const SIGNATURES_PER_UNIT: usize = 4;
 /// This many slots of an index are compared with subject IDs for one unit.
 pub(super) const SLOTS_PER_UNIT: usize = 16;
 

@@ -31,6 +31,7 @@ impl<B: BlockStorage> Stream<B> {
         replicas: ReplicaList<'_>,
         now_ns: i64,
     ) -> Option<()> {
+        self.await_first_message(self.begin_read()).ok()?;
         let mut fields = Fields(out);
         fields.raw(&template.head).value(r#","state":"#, &self.state());
         template.push_cluster(&mut fields, replicas)?;

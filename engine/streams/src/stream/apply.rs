@@ -4,7 +4,7 @@
 //! messages that it needs before it changes anything, so an entry can stop at an unreadable one and continue later. It also
 //! stops when the caller's [`Step`] of work has ended, between two of its own or within a long removal.
 
-use super::command_records::CommandRecord;
+use super::command_records::{CommandRecord, CommandV1};
 use super::consumer_commands;
 use super::loss::Loss;
 use super::Stream;
@@ -12,27 +12,48 @@ use crate::api::{ApiError, Effects};
 use crate::consumer::InitialSearch;
 use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
-use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind};
+use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
 use crate::formats::Format;
-use crate::publish::{expected_filter, send_rejection};
+use crate::publish::send_rejection;
 use crate::retention::Halt;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, LastMatch, Step};
+use crate::store::{BlockStorage, LastMatch, Step, MESSAGE_WORK};
 
 /// How much of an entry is applied.
 #[derive(Debug, Default)]
 pub(super) struct Cursor {
     is_begun: bool,
-    records: usize,
+    record_bytes: usize,
     /// Within the current record.
-    publishes: usize,
+    publish_bytes: usize,
     /// The search for the last sequence that the current publish expects.
     expected: LastMatch,
     initial_search: InitialSearch,
+    /// The ranges that the current batch of an import has removed.
+    removed_ranges: usize,
 }
 
 /// With more consumer records than this waiting for the log, the leader neither delivers nor accepts acks.
 const REFUSED_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the work of decoding and checking a record, apart from what the store counts.
+fn record_work(kind: RecordKind, body: &[u8]) -> u64 {
+    match kind {
+        RecordKind::Command => 256 + body.len() as u64 / 4,
+        RecordKind::Deliveries => 2 + body.len() as u64 / 8,
+        RecordKind::Sourced => 4,
+        _ => 2,
+    }
+}
+
+/// Like `record_work`, for one publish. Its headers may have an ID to look up.
+fn publish_work(message: &InboundMessage<'_>) -> u64 {
+    if message.headers.is_empty() {
+        1
+    } else {
+        MESSAGE_WORK
+    }
+}
 
 impl<B: BlockStorage> Stream<B> {
     /// Returns why a committed entry cannot be applied. Skipping it would make this replica differ from the others.
@@ -66,14 +87,15 @@ impl<B: BlockStorage> Stream<B> {
             cursor.is_begun = true;
             self.begin_entry(data, format, time_ns);
         }
-        for (kind, body) in records.skip(cursor.records) {
+        for (kind, body) in records.after(cursor.record_bytes) {
             self.finish_steps(step, out)?;
             self.store().check_step(step)?;
             match kind {
                 RecordKind::Publishes => self.apply_publishes(body, cursor, step, out)?,
                 _ => self.apply_record(index, (kind, body), (cursor, step), out)?,
             }
-            (cursor.records, cursor.publishes) = (cursor.records + 1, 0);
+            self.store().add_work(record_work(kind, body));
+            (cursor.record_bytes, cursor.publish_bytes) = (cursor.record_bytes + RECORD_HEADER_BYTES + body.len(), 0);
         }
         self.finish_steps(step, out)?;
         self.sourcing.unblock(&mut self.contents, &mut self.env.context(out));
@@ -113,16 +135,16 @@ impl<B: BlockStorage> Stream<B> {
         let ctx = &mut env.context(out);
         // What the dry run of a trace could not read has changed nothing.
         contents.store_mut().unpin();
-        for message in InboundMessages::new(body).skip(cursor.publishes) {
-            contents.continue_removals(step, ctx)?;
-            if let Some(filter) = expected_filter(&message, contents.store(), ctx.format) {
-                contents.store_mut().prepare_last_matching(filter, &mut cursor.expected, step)?;
-                cursor.expected = LastMatch::default();
-            }
-            publisher.pin_reads(&message, contents.store_mut(), ctx)?;
+        let mut messages = InboundMessages::new(&body[cursor.publish_bytes..]);
+        while let Some(message) = messages.next() {
+            ingest.continue_pending(step, contents, ctx)?;
+            publisher.prepare_expectations(&message, (&mut cursor.expected, step), contents.store_mut(), ctx.format)?;
+            publisher.pin_reads(&message, step, contents.store_mut(), ctx)?;
             publisher.publish(&message, ingest, contents, ctx);
             *has_diverged |= !contents.store_mut().unpin();
-            cursor.publishes += 1;
+            contents.store_mut().forget_prepared_matches();
+            cursor.publish_bytes = body.len() - messages.remaining_bytes();
+            contents.store().add_work(publish_work(&message));
             contents.store().check_step(step)?;
         }
         Ok(())
@@ -171,6 +193,9 @@ impl<B: BlockStorage> Stream<B> {
                     if let Ok(mut record) = CommandRecord::read(body) {
                         let search = (&mut cursor.initial_search, step);
                         consumer_commands::find_initial_seqs(&mut record.command, search, contents, ctx)?;
+                        if let CommandV1::EndBatch(batch) = &record.command {
+                            batch.remove_ranges((&mut cursor.removed_ranges, step), contents, ctx)?;
+                        }
                         consumer_commands::pin_reads(&record.command, contents)?;
                         self.apply_command(record, out);
                     }
@@ -185,7 +210,7 @@ impl<B: BlockStorage> Stream<B> {
     /// schedules, expires messages, message IDs and idle batches, and completes an update.
     #[inline]
     fn finish_steps(&mut self, step: Step, out: &mut Effects) -> Result<(), Halt> {
-        self.contents.continue_removals(step, &mut self.env.context(out))?;
+        self.ingest.continue_pending(step, &mut self.contents, &mut self.env.context(out))?;
         if let Some(purge) = self.running_purge.take() {
             purge.respond(self.messages(), out);
         }
@@ -194,8 +219,11 @@ impl<B: BlockStorage> Stream<B> {
             let ctx = &mut self.env.context(out);
             self.publisher.expire(ctx);
             self.ingest.expire_ids(ctx);
-            self.contents
-                .expire(step, ctx, |marker, contents, ctx| self.ingest.store_generated(marker, contents, ctx))?;
+            self.contents.expire(step, ctx, |marker, contents, ctx| {
+                self.ingest.store_generated(marker, contents, ctx);
+                // The marker is the only message of its subject, so its rollup is short.
+                contents.finish_removals(ctx);
+            })?;
             self.must_expire = false;
             if let Some(previous) = self.replaced_config.take() {
                 self.complete_update(&previous, out);

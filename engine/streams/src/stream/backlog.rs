@@ -1,10 +1,11 @@
-//! Committed entries that wait, because the first one or a [read](super::reads) takes more than one step (the stream is
-//! *busy*), or because it needs a message that cannot be read (the stream is *stalled*).
+//! Committed entries that wait, because they or a [read](super::reads) take more than one step (the stream is
+//! *busy*), or because the first one needs a message that cannot be read (the stream is *stalled*).
 //!
 //! An entry cannot know beforehand which indexes it needs. If it lacks one, its output is discarded and the stream's state
 //! is invalid, until the caller has opened the stream anew and replayed the log.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::apply::Cursor;
 use super::loss::Loss;
@@ -13,13 +14,10 @@ use crate::api::Effects;
 use crate::retention::Halt;
 use crate::store::{BlockStorage, Step, StorageError, Store, Unreadable};
 
-/// Applying so many bytes of a waiting entry counts as one unit of work.
-const BYTES_PER_UNIT: u64 = 8;
-
 /// The entries that are committed but not applied. Empty unless the stream is busy or stalled.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    entries: VecDeque<(u64, Vec<u8>)>,
+    entries: VecDeque<(u64, Arc<Vec<u8>>)>,
     bytes: usize,
     /// How much of the first entry is applied, and the message that keeps it from going on, if any.
     cursor: Cursor,
@@ -48,11 +46,11 @@ impl Backlog {
         };
     }
 
-    fn push(&mut self, index: u64, data: &[u8]) {
+    fn push(&mut self, index: u64, data: &Arc<Vec<u8>>) {
         if self.entries.back().is_none_or(|(last, _)| *last < index) {
             self.losses.extend(Loss::find(data));
             self.bytes += data.len();
-            self.entries.push_back((index, data.to_vec()));
+            self.entries.push_back((index, Arc::clone(data)));
         }
     }
 
@@ -77,27 +75,23 @@ impl<B: BlockStorage> Stream<B> {
     /// Applies a committed entry. If it needs a message that cannot be read, it and all later entries are kept until
     /// [`crate::repair::Repair`] has dealt with that message.
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
-        let mut step = Step::UNLIMITED;
-        self.apply_within(&mut step, index, data, out);
-        self.continue_applying(step, out);
+        self.apply_within(Step::UNLIMITED, index, &Arc::new(data.to_vec()), out);
+        self.continue_applying(Step::UNLIMITED, out);
     }
 
-    /// Like [`Stream::apply`], but leaves the stream [busy](Stream::is_busy) if the step ends first.
-    ///
-    /// The step grows by what an entry of this size ordinarily takes. Only an entry whose work depends on the size of the
-    /// stream is thus split, and a backlog shrinks however fast entries arrive.
-    pub fn apply_within(&mut self, step: &mut Step, index: u64, data: &[u8], out: &mut Effects) {
+    /// Like [`Stream::apply`], but leaves the stream [busy](Stream::is_busy) if the step ends first. The caller should then
+    /// keep further entries until the stream has finished, or it would never get to deliver or write a checkpoint.
+    pub fn apply_within(&mut self, step: Step, index: u64, data: &Arc<Vec<u8>>, out: &mut Effects) {
         self.leader.set_record_backlog(false);
-        step.extend(data.len() as u64);
         if self.backlog.entries.is_empty() && !self.is_reading() {
             let mut cursor = Cursor::default();
-            let Err(halt) = self.apply_or_discard(index, data, (&mut cursor, *step), out) else { return };
+            let Err(halt) = self.apply_or_discard(index, data, (&mut cursor, step), out) else { return };
             self.backlog.halt(cursor, halt);
         }
         let losses = self.backlog.losses.len();
         self.backlog.push(index, data);
         if self.backlog.is_stalled() && (self.backlog.losses.len() > losses || self.backlog.passes_unreadable) {
-            self.resume_within(*step, out);
+            self.resume_within(step, out);
         }
     }
 
@@ -111,6 +105,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Continues the long reads, and then applies the entries of a busy stream, until the step ends.
     #[inline]
     pub fn continue_applying(&mut self, step: Step, out: &mut Effects) {
+        self.store().end_disk_wait();
         if self.is_reading() && self.continue_reads(step, out).is_err() {
             return;
         }
@@ -202,7 +197,6 @@ impl<B: BlockStorage> Stream<B> {
                 }
             }
             self.backlog.bytes -= data.len();
-            self.store().add_work(data.len() as u64 / BYTES_PER_UNIT);
         }
         if !self.backlog.passes_unreadable {
             self.contents.store_mut().end_giving_up();

@@ -231,7 +231,8 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.expiry().save_age_scan(out);
         push_string(out, &serde_json::to_vec(self.env.config()).unwrap_or_default());
         self.ingest.save_last_id(out);
-        self.contents.expiry().save_deadlines(out);
+        self.contents.expiry().save_deadlines(&mut pieces);
+        let out = pieces.open();
         self.sourcing.save(out);
         self.publisher.save(&self.ingest, format, out);
         if format >= Format::V2 {
@@ -250,7 +251,8 @@ impl<B: BlockStorage> Stream<B> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
         self.contents.consumers_mut().save(Format::V1, &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
-        let mut window = Pieces::default();
+        let (mut window, mut deadlines) = (Pieces::default(), Pieces::default());
+        self.contents.expiry().save_deadlines(&mut deadlines);
         self.ingest.save_window(&mut window);
         let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
             let mut bytes = Vec::new();
@@ -264,7 +266,7 @@ impl<B: BlockStorage> Stream<B> {
             part("running hashes", &|out| self.log.save(out)),
             part("configurations", &|out| out.extend(serde_json::to_vec(self.env.config()).unwrap_or_default())),
             part("positions of expiry", &|out| expiry.save_age_scan(out)),
-            part("TTL deadlines", &|out| expiry.save_deadlines(out)),
+            StatePart { name: "TTL deadlines", bytes: deadlines.join(0) },
             part("last message IDs", &|out| self.ingest.save_last_id(out)),
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),

@@ -14,7 +14,7 @@ use crate::api::{
 use crate::backup::propose_entries;
 use crate::retention::{Contents, Loading};
 use crate::sourcing::Sourcing;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Step, Unfinished};
 
 /// A purge whose response waits for its removals.
 #[derive(Debug, Clone, Copy)]
@@ -75,18 +75,27 @@ impl DeleteMessage {
 }
 
 impl EndBatch {
-    fn apply(
+    /// Does one step of the removals, which precede `apply`. `done` counts the ranges that are empty by now.
+    pub(super) fn remove_ranges(
         &self,
-        sourcing: &mut Sourcing,
+        (done, step): (&mut usize, Step),
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
-    ) -> LoadResult {
-        for &[mut from, last] in &self.remove {
+    ) -> Result<(), Unfinished> {
+        while let Some(&[mut from, last]) = self.remove.get(*done) {
             while let Some(seq) = contents.store().next_from(from).filter(|&seq| seq <= last) {
+                contents.store().check_step(step)?;
+                contents.store().await_index_of(seq, step)?;
                 contents.delete(seq, ctx);
                 from = seq + 1;
             }
+            *done += 1;
         }
+        *done = 0;
+        Ok(())
+    }
+
+    fn apply(&self, sourcing: &mut Sourcing, contents: &Contents<impl BlockStorage>) -> LoadResult {
         self.sources.iter().for_each(|position| sourcing.resume(position.source, position.seq));
         let totals = contents.store().totals();
         LoadResult { last_seq: totals.last_seq, messages: totals.messages }
@@ -179,7 +188,7 @@ impl<B: BlockStorage> Stream<B> {
             CommandV1::SetState(command) => command.apply(contents, ctx),
             CommandV1::EndBatch(command) => {
                 contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
-                Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents, ctx)))
+                Ok(CommandReply::EndBatch(command.apply(&mut self.sourcing, contents)))
             }
         };
         if is_awaited {

@@ -168,10 +168,17 @@ impl SetState {
         let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
         let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let (number, first) = (consumer.number, consumer.first_needed());
-        consumers
-            .update(number, store.totals().last_seq, |consumer| consumer.set_state(&self.state, store, now_ns, format));
-        consumers.check_refiltered(number, store);
-        contents.release_from(first, ctx);
+        let mut is_outside_filter = false;
+        consumers.update(number, store.totals().last_seq, |consumer| {
+            is_outside_filter = consumer.set_state(&self.state, store, now_ns, format);
+        });
+        if is_outside_filter {
+            consumers.mark_refiltered(number);
+        }
+        if self.state.is_complete() {
+            // The earlier parts have released nothing.
+            contents.release_from(if self.state.part.is_some() { 0 } else { first }, ctx);
+        }
         Ok(CommandReply::Done(()))
     }
 }

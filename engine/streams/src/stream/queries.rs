@@ -8,7 +8,7 @@ use super::Stream;
 use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StalledConsumer, Stalls, StreamState};
 use crate::backup::{push_entries, Sequences};
 use crate::query::{stream_state, GetRequest, InfoDetails};
-use crate::store::{BlockStorage, Message, Unreadable};
+use crate::store::{BlockStorage, Message, Step, Unreadable};
 
 impl<B: BlockStorage> Stream<B> {
     /// Runs a query of the control plane to its end. See also [`Stream::start_query`].
@@ -129,6 +129,13 @@ impl<B: BlockStorage> Stream<B> {
     /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done. After
     /// an error, `out` holds the messages before the unreadable one.
     pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
-        push_entries(self.contents.store_mut(), from, to, bytes, out)
+        push_entries(self.contents.store_mut(), (from, to), bytes, Step::UNLIMITED, out)
+    }
+
+    /// Like [`Stream::archive`], but also returns after one step, and if the next message is being loaded.
+    pub fn archive_step(&mut self, seqs: (u64, u64), bytes: usize, out: &mut Vec<u8>) -> Result<u64, Unreadable> {
+        self.store().end_disk_wait();
+        let step = self.store().begin_step(self.contents.step_work());
+        push_entries(self.contents.store_mut(), seqs, bytes, step, out)
     }
 }

@@ -75,6 +75,12 @@ impl<B: BlockStorage> Stream<B> {
         self.store().begin_step(self.contents.step_work().div_ceil(FIRST_ATTEMPTS_PER_STEP))
     }
 
+    /// Fails while the first message, whose time is part of the state, is being loaded.
+    pub(super) fn await_first_message(&mut self, step: Step) -> Result<(), Unfinished> {
+        let first_seq = self.store().totals().first_seq;
+        self.contents.store_mut().await_message(first_seq, step)
+    }
+
     /// Like [`Stream::query`], but returns `None` if the query is long. Its result then comes from
     /// [`Stream::take_answers`].
     pub fn start_query(&mut self, query: Query, request_id: u64, now_ns: i64) -> Option<Result<QueryReply, ApiError>> {
@@ -113,6 +119,7 @@ impl<B: BlockStorage> Stream<B> {
     fn advance_lookup(&mut self, lookup: &mut Lookup, step: Step) -> Result<Result<QueryReply, ApiError>, Unfinished> {
         match lookup {
             Lookup::Info(request, details) => {
+                self.await_first_message(step)?;
                 details.advance(self.store(), request, step)?;
                 let view = std::mem::take(details).into_view(request, self.state());
                 let dead_letters = self.dead_letters.outbox().describe(None);

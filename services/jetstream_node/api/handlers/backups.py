@@ -20,10 +20,12 @@ from services.jetstream_node.api.handlers.responses import (
 )
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.archive import read_entry
-from services.jetstream_node.backup.consumers import build_restore_steps
+from services.jetstream_node.backup.consumers import PARTS_FORMAT, build_restore_steps, decode_configs
 from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -35,6 +37,7 @@ from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_too_long
 from services.shared.engine import queries
 from services.shared.engine.queries import StreamState
+from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -50,6 +53,7 @@ class BackupHandlers:
         backups: BackupTransfers,
         capacity: Capacity,
         settings: NodeSettings,
+        machine: MetaStateMachine,
     ) -> None:
         self._store = store
         self._assigner = assigner
@@ -57,6 +61,7 @@ class BackupHandlers:
         self._backups = backups
         self._capacity = capacity
         self._settings = settings
+        self._machine = machine
 
     def name_account(self, request: Request) -> BackupAccounts:
         """Tell the sender which account it reaches, which a domain or an import can hide from it."""
@@ -92,10 +97,10 @@ class BackupHandlers:
             return (await self._store.query(stream.group, queries.InfoRequest())).state
         scope.check_lookup(">")
         view = await self._store.query(stream.group, queries.InfoRequest(subjects_filter=">"))
-        if len(view.state.subjects) < view.total:
+        if view.total > view.limit:
             scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
-        scope.check_stored(view.state.subjects)
-        return replace(view.state, subjects={})
+        await scope.check_subject_counts(view.state.subjects)
+        return replace(view.state, subjects=None)
 
     async def restore(self, request: Request) -> RestoreStarted:
         """Start a restore and return the subject to which the client uploads the backup."""
@@ -167,13 +172,15 @@ class BackupHandlers:
                 self._capacity.check_restore(account, config, size, used)
             await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
 
-        backup = await self._backups.load(store, spool, state)
+        backup = await self._backups.load(store, spool, state, may_split=self._machine.store_format >= PARTS_FORMAT)
         if backup.bounds.first_seq and not backup.bounds.last_seq:
             with suppress(ApiError):  # a leader of release 0.2.0 does not know the call, and reports sequence 0
                 await self._rpc.call_leader(stream.group, messages.MarkEmptied())
         used = await self._fetch_usage(account)
         self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
-        for step in build_restore_steps(backup.consumers, config, now=now):
+        configs = dict[str, ConsumerConfig]()
+        await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
+        for step in build_restore_steps(backup.consumers, configs, config, now=now):
             await self._rpc.call_leader(stream.group, messages.RestoreConsumer(step))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
 

@@ -10,7 +10,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
-from msgspec import Struct
+import trio
+from msgspec import Raw, Struct, json
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
@@ -25,6 +26,7 @@ from services.shared.wire.quote import quote
 
 _HEADER: Final = b"\r\nNatsfleet-Reader: "
 _UNKNOWN: Final = "?"
+_SUBJECTS_PER_STEP: Final = 1000
 _ALL: Final = ">"
 _FULL_WILDCARD: Final = re.compile(r"(?<![^.])>(?![^.])")
 _MQTT_COPY: Final = re.compile(r"\A\$MQTT\.r?msgs\.")
@@ -70,6 +72,15 @@ class ReadScope:
         literals = [_FULL_WILDCARD.sub("*", subject) for subject in subjects] if self._sets else []
         if self._find_rejected(literals, deny_must_cover=True):
             raise self._build_error("the result includes a subject that the user may not subscribe to")
+
+    async def check_subject_counts(self, counts: Raw | None) -> None:
+        """Check the subjects in a page of stream info, and let other tasks run meanwhile."""
+        if counts is None or not self._sets:
+            return
+        subjects = list(json.decode(counts, type=dict[str, int]))
+        for start in range(0, len(subjects), _SUBJECTS_PER_STEP):
+            await trio.lowlevel.checkpoint()
+            self.check_stored(subjects[start : start + _SUBJECTS_PER_STEP])
 
     def check_lookup(self, subject_filter: str) -> None:
         """Reject a filter that selects no readable subject, so that the answer does not reveal whether one exists."""

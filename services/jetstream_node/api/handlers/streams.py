@@ -223,7 +223,7 @@ class StreamHandlers:
         if params.subjects_filter:
             request.read_scope.check_lookup(params.subjects_filter)
         view, builder = await self._store.query(stream.group, params.to_call()), self._info_builder
-        request.read_scope.check_stored(view.state.subjects)
+        await request.read_scope.check_subject_counts(view.state.subjects)
         info = await builder.stream_info(stream, view.state, now=request.now, versions=True)
         return replace(
             info,

@@ -1,6 +1,6 @@
 //! An entry, a read or an opening that takes many steps holds up only its own stream.
 
-use natsfleet_streams::api::InfoRequest;
+use natsfleet_streams::api::{EncodedJson, InfoRequest};
 use natsfleet_streams::store::STEP_WORK;
 
 use super::*;
@@ -14,11 +14,20 @@ impl Cluster {
         self.worker(node).replicas.is_busy(GROUP)
     }
 
+    /// Runs an iteration, in which the stream on `node` must do no more than one step.
+    fn step_within_budget(&mut self, node: u32) {
+        let work = |cluster: &mut Self| cluster.worker(node).replicas.get(GROUP).unwrap().stream().store().work();
+        let before = work(self);
+        self.step();
+        assert!(work(self) - before < STEP_WORK + 1000);
+    }
+
     /// Fills the stream, and returns its leader as soon as that has begun to purge all but the last message.
     fn begin_purge(&mut self) -> u32 {
         self.publish(MESSAGES - 1, b"old");
         self.publish(1, b"kept");
-        let leader = self.leader(GROUP);
+        let (leader, nodes) = (self.leader(GROUP), self.members.len() as u32);
+        self.wait_for("the followers", |cluster| (1..=nodes).all(|node| cluster.messages(node) == MESSAGES as u64));
         self.worker(leader).submit_command(PURGE, 8);
         self.wait_for("the purge to begin", |cluster| cluster.is_busy(leader));
         self.sent.clear();
@@ -48,10 +57,7 @@ fn other_streams_go_on_during_a_purge_and_its_own_requests_see_all_of_it() {
     cluster.client_send(1, InboundKind::Publish, "a", b"new");
 
     while cluster.sent.len() < 2 {
-        let work = |cluster: &mut Cluster| cluster.worker(1).replicas.get(GROUP).unwrap().stream().store().work();
-        let before = work(&mut cluster);
-        cluster.step();
-        assert!(work(&mut cluster) - before < STEP_WORK + 1000);
+        cluster.step_within_budget(1);
     }
     let payloads: Vec<&str> = cluster.sent.iter().map(|sent| sent.payload.as_str()).collect();
     assert_eq!(payloads, ["kept", &format!(r#"{{"stream":"S","seq":{}}}"#, MESSAGES + 1)]);
@@ -67,7 +73,8 @@ fn replica_that_is_elected_during_a_purge_leads_once_it_has_finished() {
     // A planned transfer would wait for the purge.
     let (to, worker) = (cluster.worker(new).raft.status(GROUP, 0).unwrap().me, cluster.worker(old));
     worker.raft.transfer_leadership(GROUP, to, worker.clock.elapsed_ns()).unwrap();
-    cluster.wait_for("the election", |cluster| cluster.worker(new).raft.role(GROUP) == Some(Role::Leader));
+    cluster
+        .wait_for("the election", |cluster| !cluster.worker(new).raft.status(GROUP, 0).unwrap().followers.is_empty());
     assert!(cluster.is_busy(new), "the purge is too short for this test");
     cluster.wait_for("the new leader", |cluster| cluster.worker(new).replicas.get(GROUP).unwrap().is_leader());
     assert_eq!(cluster.messages(new), 1);
@@ -122,7 +129,7 @@ fn long_query_is_answered_unless_its_stream_is_removed() {
         let has_failed = |event: &StreamEvent| matches!(event, StreamEvent::RequestFailed { request_id: 7, .. });
         cluster.wait_for("the response", |cluster| match is_removed {
             true => cluster.member(1).events.iter().any(has_failed),
-            false => matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.deleted == [2]),
+            false => matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.deleted == Some(EncodedJson(b"[2]".into()))),
         });
     }
 }
@@ -146,5 +153,52 @@ fn large_stream_opens_on_another_thread_and_can_be_removed_meanwhile() {
         assert_eq!(cluster.store_dir(1).join(format!("streams/{GROUP}")).exists(), !is_removed);
         let messages = cluster.worker(1).replicas.state(GROUP).map(|state| state.messages);
         assert_eq!(messages, (!is_removed).then_some(1000));
+    }
+}
+
+#[test]
+fn follower_catches_up_in_steps_and_bounded_memory() {
+    const MISSED: usize = 200_000;
+    let (mut cluster, _) = Cluster::with_stream(3);
+    let follower = cluster.leader(GROUP) % 3 + 1;
+    cluster.publish(1, b"first");
+    cluster.worker(follower).replicas.set_held(GROUP, true);
+    cluster.publish(MISSED, &[b'x'; 80]);
+    assert!((8 << 20..14 << 20).contains(&cluster.worker(follower).raft.buffered_bytes(GROUP)));
+    cluster.worker(follower).replicas.set_held(GROUP, false);
+    for _ in 0..400 {
+        cluster.step_within_budget(follower);
+    }
+    assert_eq!((cluster.messages(follower), cluster.warnings().len()), (MISSED as u64 + 1, 0));
+}
+
+#[test]
+fn memory_stream_is_copied_in_steps_and_keeps_what_arrives_meanwhile() {
+    for is_removed in [false, true] {
+        let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","subjects":["a"],"storage":"memory"}"#);
+        (0..50).for_each(|_| cluster.client_send(1, InboundKind::Publish, "a", &[b'x'; 100_000]));
+        cluster.step();
+        cluster.worker(1).submit(Operation::ChangeMembers { group: GROUP, change_id: 1, nodes: vec![1] }, 5);
+        cluster.step();
+        cluster.sent.clear();
+        cluster.worker(1).submit_command(PURGE, 8);
+        cluster.client_send(1, InboundKind::Publish, "a", b"new");
+        cluster.step();
+        assert!(cluster.worker(1).replicas.get(GROUP).unwrap().is_in_memory() && cluster.sent.is_empty());
+        if is_removed {
+            cluster.worker(1).submit(Operation::RemoveStream { group: GROUP }, 6);
+        }
+        while cluster.reply_to(1, if is_removed { 6 } else { 5 }).is_none() {
+            // Other threads do the work, so the number of steps has no limit.
+            cluster.step();
+            std::thread::yield_now();
+        }
+        assert_eq!(fs::read_dir(cluster.store_dir(1).join("streams")).unwrap().count(), usize::from(!is_removed));
+        if !is_removed {
+            cluster.wait_for("the purge and the ack", |cluster| {
+                cluster.reply_to(1, 8).is_some() && !cluster.sent.is_empty()
+            });
+            assert_eq!((cluster.messages(1), cluster.sent[0].payload.as_str()), (2, r#"{"stream":"S","seq":51}"#));
+        }
     }
 }

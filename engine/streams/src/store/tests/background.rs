@@ -1,9 +1,12 @@
 //! Checkpoints and loads that the storage completes later.
 
+use std::cell::RefCell;
 use std::ops::Range;
 
 use super::{options, FaultyDisk};
-use crate::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, ReadWindow, Rewrite, StorageError, Store};
+use crate::store::{
+    BlockStorage, CheckpointWrites, FileName, LoadPriority, MemoryBlocks, ReadWindow, Rewrite, StorageError, Store,
+};
 
 /// Performs a checkpoint or a rewrite only when the store waits for it, and loads a block only when the test does.
 #[derive(Debug, Default)]
@@ -13,7 +16,7 @@ pub(super) struct SlowDisk {
     rewrite: Option<Rewrite>,
     rewritten: Option<Rewrite>,
     cold: Vec<FileName>,
-    requested: Vec<FileName>,
+    requested: RefCell<Vec<FileName>>,
 }
 
 impl SlowDisk {
@@ -43,8 +46,8 @@ impl BlockStorage for SlowDisk {
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.disk.list()
     }
-    fn prefetch(&mut self, name: FileName, _range: Range<u64>) -> bool {
-        self.requested.push(name);
+    fn prefetch(&self, name: FileName, _range: Range<u64>, _priority: LoadPriority) -> bool {
+        self.requested.borrow_mut().push(name);
         !self.cold.contains(&name)
     }
     fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
@@ -164,10 +167,10 @@ fn reader_waits_only_for_cold_blocks() {
     let mut window = ReadWindow::default();
     let first_cold = (1..=100).find(|&seq| !store.prefetch(seq, &mut window)).unwrap();
     assert_eq!(first_cold, store.segments[1].first);
-    assert_eq!(store.blocks.requested, [FileName::Block(0), FileName::Block(1)]);
+    assert_eq!(*store.blocks.requested.borrow(), [FileName::Block(0), FileName::Block(1)]);
     assert!(!store.prefetch(first_cold, &mut window));
     // The last block is still in its write buffer.
     store.blocks.cold.remove(0);
     assert!((first_cold..=100).all(|seq| store.prefetch(seq, &mut window)));
-    assert!(!store.blocks.requested.contains(&FileName::Block(store.tail.block)));
+    assert!(!store.blocks.requested.borrow().contains(&FileName::Block(store.tail.block)));
 }

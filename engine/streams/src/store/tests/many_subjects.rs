@@ -52,8 +52,8 @@ fn wildcards_cost_what_their_literal_tokens_select() {
     for (filter, expected_total) in [("k.>", 5 * USERS), ("k.0.>", 5 * USERS / 2)] {
         let mut page = SubjectPage::default();
         while page.advance(&store, filter.as_bytes(), 4..6, store.begin_step(100)).is_err() {}
-        let names: Vec<&str> = page.counts.keys().map(String::as_str).collect();
-        assert_eq!((names, page.total as u64), (vec!["k.0.u0.f4", "k.0.u10.f0"], expected_total));
+        assert_eq!(page.total as u64, expected_total);
+        assert_eq!(page.into_json().unwrap().0, br#"{"k.0.u0.f4":1,"k.0.u10.f0":1}"#);
     }
 }
 
@@ -62,8 +62,9 @@ fn whole_blocks_are_removed_without_visiting_their_messages() {
     let (mut store, _) =
         Store::open(Disk(MemoryBlocks::default()), StoreOptions { block_bytes: 64 << 10, ..options(false) }).unwrap();
     (0..40_000).for_each(|number| _ = store.append(0, format!("s.{}", number % 50).as_bytes(), b"", b""));
+    let filled = store.work();
     assert_eq!(store.remove_before(39_001, super::super::Step::UNLIMITED), Ok(()));
-    assert!(store.work() < 39_000 * MESSAGE_WORK / 10, "{}", store.work());
+    assert!(store.work() - filled < 39_000 * MESSAGE_WORK / 10, "{}", store.work());
     assert_eq!((store.totals().messages, store.check_invariants()), (1000, Ok(())));
     assert_eq!(store.first_of(store.subject_by_name(b"s.7").unwrap().id), Some(39_008));
 }
@@ -117,8 +118,9 @@ fn block_that_loses_too_many_subjects_for_one_step_is_examined_once() {
     let (mut store, _) = Store::open(Disk(MemoryBlocks::default()), options).unwrap();
     (0..15_000).for_each(|number| _ = store.append(0, format!("s.{number}").as_bytes(), b"", b""));
     assert!(store.segments.len() == 2 && store.segments[0].live > 10_000);
+    let filled = store.work();
     while store.remove_before(15_000, store.begin_step(1000)).is_err() {
-        assert!(store.work() < 15_000 * 3 * MESSAGE_WORK);
+        assert!(store.work() - filled < 15_000 * 3 * MESSAGE_WORK);
     }
     assert_eq!((store.totals().messages, store.subjects_len()), (1, 1));
 }

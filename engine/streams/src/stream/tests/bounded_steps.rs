@@ -59,13 +59,13 @@ impl Harness {
     fn commit_in_steps(&mut self, entry: EntryBuilder, extra: Value) -> u64 {
         let (data, mut steps) = (entry.into_bytes(), 0);
         while steps == 0 || self.stream.is_busy() {
-            let (before, mut step) = (self.stream.store().work(), self.stream.store().begin_step(STEP));
+            let (before, step) = (self.stream.store().work(), self.stream.store().begin_step(STEP));
             match steps {
-                0 => self.stream.apply_within(&mut step, self.log.len() as u64 + 1, &data, &mut self.out),
+                0 => self.stream.apply_within(step, self.log.len() as u64 + 1, &data.clone().into(), &mut self.out),
                 _ => self.stream.continue_applying(step, &mut self.out),
             }
             let work = self.stream.store().work() - before;
-            assert!(work <= STEP_MAX + data.len() as u64, "step {steps} took {work}");
+            assert!(work <= STEP_MAX, "step {steps} took {work}");
             assert!(!self.stream.is_busy() || self.out.responses.is_empty() || self.out.responses[0].0 == 77);
             steps += 1;
         }
@@ -306,4 +306,97 @@ fn last_per_subject_count_follows_removals_outside_a_changed_filter() {
     assert_eq!(harness.counts()[3], 20);
     harness.command(json!({"delete_message": {"seq": MESSAGES, "no_erase": true}})).unwrap();
     assert_eq!(harness.counts()[3], 19);
+}
+
+#[test]
+fn large_entry_of_ordinary_publishes_is_applied_in_steps() {
+    let extra = json!({"allow_msg_ttl": true});
+    for (subjects, header) in [(1, ""), (MESSAGES, ""), (1, "Nats-TTL: 1h"), (1, "Nats-Expected-Stream: other")] {
+        let mut harness = Harness::new(extra.clone());
+        let entry = publishes(harness.now_ns, (0..MESSAGES).map(|number| format!("a.{}", number % subjects)), header);
+        assert!(harness.commit_in_steps(entry, extra.clone()) > 10, "{subjects} {header}");
+    }
+}
+
+/// Returns an atomic batch of three messages, of which the first has further headers.
+fn atomic_batch(now_ns: i64, first_headers: &str) -> EntryBuilder {
+    let (mut entry, mut run) = (EntryBuilder::new(now_ns), Vec::new());
+    for (number, more) in (1..).zip([first_headers, "Nats-Msg-Id: second", "Nats-Batch-Commit: 1"]) {
+        let headers = format!("NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: {number}\r\n{more}\r\n\r\n");
+        let reply = if number == 3 { b"r".as_slice() } else { b"" };
+        InboundMessage { subject: b"a.0.0", reply, headers: headers.as_bytes(), ..Default::default() }.write(&mut run);
+    }
+    entry.push_publishes(&run);
+    entry
+}
+
+#[test]
+fn rollup_or_expectation_in_a_batch_runs_in_steps() {
+    let extra = json!({"allow_rollup_hdrs": true, "allow_atomic": true});
+    let expectation = "Nats-Expected-Last-Subject-Sequence: 0\r\nNats-Expected-Last-Subject-Sequence-Subject: a.*.none";
+    for (groups, headers, left) in
+        [(1, "Nats-Rollup: sub", 3), (MESSAGES, "Nats-Rollup: all", 3), (MESSAGES, expectation, MESSAGES + 3)]
+    {
+        let mut harness = Harness::new(extra.clone());
+        harness.fill_groups(groups, 1, "");
+        let entry = atomic_batch(harness.now_ns, headers);
+        assert!(harness.commit_in_steps(entry, extra.clone()) > 3, "{headers}");
+        assert_eq!(harness.seqs(), (MESSAGES + 4 - left..=MESSAGES + 3).collect::<Vec<_>>());
+        let ack = crate::api::decode_messages(&harness.out.outgoing).last().unwrap().payload;
+        assert_eq!(serde_json::from_slice::<Value>(ack).unwrap()["seq"], MESSAGES + 3);
+    }
+}
+
+#[test]
+fn import_removes_its_ranges_in_steps() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill_groups(2, 2, "");
+    let remove = json!([{"first": 2, "last": 3000}, {"first": 3002, "last": MESSAGES}]);
+    let entry = harness.entry_for(json!({"end_batch": {"remove": remove, "sources": []}}));
+    assert!(harness.commit_in_steps(entry, json!({})) > 10);
+    assert_eq!(harness.seqs(), [1, 3001]);
+}
+
+#[test]
+fn increment_of_a_counter_does_not_cost_its_history() {
+    let mut harness = Harness::new(json!({"allow_msg_counter": true}));
+    let increment = |harness: &mut Harness| {
+        let before = harness.stream.store().work();
+        harness.commit(publishes(harness.now_ns, ["a.0.0".into()].into_iter(), "Nats-Incr: +1"));
+        harness.stream.store().work() - before
+    };
+    let first = increment(&mut harness);
+    harness.fill_groups(10, 9, "Nats-Incr: +1");
+    assert!(increment(&mut harness) <= first);
+}
+
+#[test]
+fn position_that_is_set_in_parts_equals_the_whole() {
+    let pending = (10..900).filter(|seq| seq % 3 == 0).map(|seq| (seq.to_string(), json!({"Sequence": seq})));
+    let redelivered = (10..1000).filter(|seq| seq % 7 == 0).map(|seq| (seq.to_string(), json!(2)));
+    let plain = json!({
+        "delivered": {"consumer_seq": 1200, "stream_seq": 1000},
+        "ack_floor": {"consumer_seq": 9, "stream_seq": 9},
+        "pending": Value::from_iter(pending),
+        "redelivered": Value::from_iter(redelivered),
+    });
+    let ordered = json!({"ordered": {"state": plain, "passed_over": [[1, 1], [15, 2]]}});
+    for (state, metadata) in [(plain, json!({})), (ordered, json!({"natsfleet.order.key": "subject"}))] {
+        let [whole, split] = [usize::MAX, 20].map(|messages_max| {
+            let mut harness = Harness::new(json!({"retention": "interest"}));
+            let config = json!({"ack_policy": "explicit", "ack_wait": 30 * SECOND, "metadata": metadata});
+            harness.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+            harness.fill_groups(2, 2, "");
+            let parts = serde_json::from_value::<crate::api::ConsumerState>(state.clone()).unwrap().split(messages_max);
+            assert_eq!(parts.len() > 10, messages_max == 20);
+            for part in parts {
+                harness.command(json!({"set_state": {"name": "c", "state": part}})).unwrap();
+            }
+            assert_eq!((harness.counts()[1], harness.stream.check_consumer_invariants()), (296, Ok(())));
+            let mut state = harness.stream.replicated_state();
+            state.retain(|part| part.name == "consumers");
+            (state, harness.seqs(), harness.counts())
+        });
+        assert!(whole == split, "{metadata}");
+    }
 }

@@ -31,8 +31,8 @@ fn filled(step_work: u64) -> Harness {
 /// Commits a message that every filter would match, and does steps until it is applied. Returns their number.
 fn finish(harness: &mut Harness) -> u64 {
     let (data, mut steps) = (entry(harness, ["a.z.first".into()].into_iter(), b""), 0);
-    let mut step = harness.stream.store().begin_step(STEP);
-    harness.stream.apply_within(&mut step, 2, &data, &mut harness.out);
+    let step = harness.stream.store().begin_step(STEP);
+    harness.stream.apply_within(step, 2, &data.into(), &mut harness.out);
     while harness.stream.is_busy() {
         let before = harness.stream.store().work();
         harness.stream.continue_applying(harness.stream.store().begin_step(STEP), &mut harness.out);
@@ -92,7 +92,7 @@ fn search_for_an_expected_sequence_is_split() {
     let headers = "NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: 2\r\n\
                    Nats-Expected-Last-Subject-Sequence-Subject: a.*.first\r\n\r\n";
     let data = entry(&harness, ["a.y.first".into(), "a.z.first".into()].into_iter(), headers.as_bytes());
-    harness.stream.apply_within(&mut harness.stream.store().begin_step(STEP), 2, &data, &mut harness.out);
+    harness.stream.apply_within(harness.stream.store().begin_step(STEP), 2, &data.into(), &mut harness.out);
     let mut steps = 0;
     while harness.stream.is_busy() {
         harness.stream.continue_applying(harness.stream.store().begin_step(STEP), &mut harness.out);

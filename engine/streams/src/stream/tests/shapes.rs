@@ -101,22 +101,22 @@ impl Stepper {
         stream.set_step_work(STEP);
         let harness = Harness { stream, now_ns: 3 * SECOND, out: Effects::default(), log: Vec::new(), request_id: 0 };
         let mut stepper = Self { harness, context };
-        stepper.step(0, |harness| harness.stream.set_leader(true, harness.now_ns, &mut harness.out));
+        stepper.step(|harness| harness.stream.set_leader(true, harness.now_ns, &mut harness.out));
         stepper.settle();
         stepper
     }
 
-    fn step(&mut self, extra_work: u64, call: impl FnOnce(&mut Harness)) {
+    fn step(&mut self, call: impl FnOnce(&mut Harness)) {
         let before = self.harness.stream.store().work();
         call(&mut self.harness);
         let work = self.harness.stream.store().work() - before;
-        assert!(work <= STEP_MAX + extra_work, "{}: a step took {work}", self.context);
+        assert!(work <= STEP_MAX, "{}: a step took {work}", self.context);
     }
 
     fn commit(&mut self, entry: EntryBuilder) {
-        let data = entry.into_bytes();
-        self.step(data.len() as u64, |Harness { stream, out, .. }| {
-            stream.apply_within(&mut stream.store().begin_step(STEP), stream.applied() + 1, &data, out)
+        let data = entry.into_bytes().into();
+        self.step(|Harness { stream, out, .. }| {
+            stream.apply_within(stream.store().begin_step(STEP), stream.applied() + 1, &data, out)
         });
     }
 
@@ -131,12 +131,10 @@ impl Stepper {
     fn settle(&mut self) {
         loop {
             while self.harness.stream.is_busy() || self.harness.stream.is_reading() {
-                self.step(0, |Harness { stream, out, .. }| {
-                    stream.continue_applying(stream.store().begin_step(STEP), out)
-                });
+                self.step(|Harness { stream, out, .. }| stream.continue_applying(stream.store().begin_step(STEP), out));
             }
-            self.step(0, |Harness { stream, now_ns, out, .. }| stream.tick(*now_ns, out));
-            self.step(0, |Harness { stream, now_ns, out, .. }| stream.deliver(*now_ns, out));
+            self.step(|Harness { stream, now_ns, out, .. }| stream.tick(*now_ns, out));
+            self.step(|Harness { stream, now_ns, out, .. }| stream.deliver(*now_ns, out));
             let Harness { stream, now_ns, out, .. } = &mut self.harness;
             if !out.propose.is_empty() {
                 let mut entry = EntryBuilder::new(*now_ns);
@@ -164,25 +162,23 @@ impl Stepper {
             }
             Operation::Consume(extra) => {
                 self.command(create_consumer("new", extra));
-                self.step(0, |harness| {
-                    harness.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.new", "r", b"10")
-                });
+                self.step(|harness| harness.inject(InboundKind::Pull, "$JS.API.CONSUMER.MSG.NEXT.S.new", "r", b"10"));
             }
             Operation::Query(query) => {
                 let query = serde_json::from_value(query.clone()).unwrap();
                 let mut result = None;
-                self.step(0, |harness| result = harness.stream.start_query(query, 2, harness.now_ns));
+                self.step(|harness| result = harness.stream.start_query(query, 2, harness.now_ns));
                 self.settle();
                 let result = result.or_else(|| self.harness.stream.take_answers().pop().map(|answer| answer.result));
                 listed = json!(result.unwrap().unwrap())["total"].as_u64().unwrap_or(1);
             }
-            Operation::Get(body) => self.step(0, |harness| {
+            Operation::Get(body) => self.step(|harness| {
                 let (subject, body) = (b"$JS.API.DIRECT.GET.S", body.to_string());
                 let request = InboundMessage { subject, reply: b"r", payload: body.as_bytes(), ..Default::default() };
                 harness.stream.direct_get(&request, Freshness::Current, &mut harness.out).unwrap();
             }),
             Operation::ChangeLeader => [false, true].into_iter().for_each(|leads| {
-                self.step(0, |harness| harness.stream.set_leader(leads, harness.now_ns, &mut harness.out))
+                self.step(|harness| harness.stream.set_leader(leads, harness.now_ns, &mut harness.out))
             }),
         }
         self.settle();
