@@ -367,7 +367,7 @@ impl ToPy for queries::DeadLetterBacklog {
     } }
 }
 impl FromPy for queries::InfoRequest {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { deleted_details, subjects_filter, offset })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { deleted_details, subjects_filter, offset, at_once })) }
 }
 impl ToPy for queries::LostMessages {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
@@ -385,7 +385,7 @@ impl FromPy for queries::Query {
         "Config" => fields!(value, Self::Config {  }),
         "Message" => fields!(value, Self::Message { seq, last_by_subj, next_by_subj, start_time, no_hdr }),
         "Consumer" => fields!(value, Self::Consumer { name }),
-        "Consumers" => fields!(value, Self::Consumers { names }),
+        "Consumers" => fields!(value, Self::Consumers { names, at_once }),
         "ConsumerDefinitions" => fields!(value, Self::ConsumerDefinitions { after, limit }),
         "ConsumerStates" => fields!(value, Self::ConsumerStates { after, limit }),
         "Sequences" => fields!(value, Self::Sequences { first, last, limit }),

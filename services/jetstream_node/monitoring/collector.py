@@ -98,7 +98,7 @@ class StatsCollector:
 
     async def _describe(self, stream: Stream, options: JszOptions, *, now: str) -> jsz.StreamDetail:
         builder = self._info_builder
-        view = await self._store.query(stream.group, queries.InfoRequest())
+        view = await self._store.query(stream.group, queries.InfoRequest(at_once=True))
         cluster, origins = (
             await builder.cluster_info(stream) or builder.standalone_cluster,
             await builder.origins(stream),
@@ -129,7 +129,7 @@ class StatsCollector:
 
     async def _query_consumers(self, stream: Stream) -> list[tuple[Consumer, queries.ConsumerView]]:
         """Return a stream's consumers in the order of their names. Only its leader has them in the registry."""
-        views = {view.name: view for view in await self._store.query(stream.group, queries.Consumers())}
+        views = {view.name: view for view in await self._store.query(stream.group, queries.Consumers(at_once=True))}
         definitions = await self._store.query(stream.group, queries.ConsumerDefinitions(after="", limit=sys.maxsize))
         return [
             (Consumer(each.name, decode_consumer_config(each.config), each.created), views[each.name])

@@ -160,6 +160,6 @@ class GroupReporter:
         assignment = self._machine.assignments.get((options.account, options.stream))
         if assignment is not None and self._leaders.is_leader(assignment.group):
             with suppress(ApiError):  # deleted concurrently
-                views = await self._store.query(assignment.group, queries.Consumers())
+                views = await self._store.query(assignment.group, queries.Consumers(at_once=True))
                 return msgspec.convert(views, list[ConsumerStatus], from_attributes=True)
         return []

@@ -93,7 +93,7 @@ class StreamLister:
         )
         if not self._leaders.is_leader(stream.group):
             return Streamz([row], 1, detail)
-        view = await self._store.query(stream.group, queries.InfoRequest())
+        view = await self._store.query(stream.group, queries.InfoRequest(at_once=True))
         state, consumers = view.state, _select(stream, options)
         leader = self._nodes.name_of(self._leaders.local_id)
         row = replace(row, leader=leader, messages=state.messages, bytes=state.bytes, consumers=state.consumer_count)
@@ -112,9 +112,9 @@ class StreamLister:
     async def _page(self, stream: Stream, consumers: dict[str, Consumer], options: StreamzOptions) -> list[ConsumerRow]:
         page, names = slice(options.offset, options.offset + options.limit), sorted(consumers)
         if options.consumer_order == "name":
-            views = await self._store.query(stream.group, queries.Consumers(names[page]))
+            views = await self._store.query(stream.group, queries.Consumers(names[page], at_once=True))
         else:
-            views = await self._store.query(stream.group, queries.Consumers(names))
+            views = await self._store.query(stream.group, queries.Consumers(names, at_once=True))
             views = nlargest(page.stop, views, key=attrgetter(options.consumer_order))[page]
         return [
             ConsumerRow(

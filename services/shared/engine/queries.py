@@ -151,6 +151,8 @@ class InfoRequest(Query[StreamView], frozen=True):
     subjects_filter: str = ""
     offset: int = 0
     """The number of matching subjects to skip."""
+    at_once: bool = False
+    """For monitoring: do not wait for the end of a long entry, of which the answer may then show a part."""
 
 
 class Config(Query[StreamConfigJson], frozen=True):
@@ -187,6 +189,8 @@ class Consumers(Query[list[ConsumerView]], frozen=True):
     """Gets the state of every consumer, or of those in `names` that exist."""
 
     names: Sequence[str] | None = None
+    at_once: bool = False
+    """As in `InfoRequest`."""
 
 
 class ConsumerDefinitions(Query[list[ConsumerDefinition]], frozen=True):

@@ -175,6 +175,10 @@ impl Checkpoints {
     }
 
     /// Starts a checkpoint in the background, unless the stream is writing one or needs none.
+    pub(crate) fn start_one(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        self.start(raft, replicas, group, Rounds::One);
+    }
+
     fn start(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
         let can_start = |replica: &&mut Replica| replica.needs_checkpoint() && !replica.stream().is_checkpointing();
         let Some(replica) = replicas.get_mut(group).filter(can_start) else { return };

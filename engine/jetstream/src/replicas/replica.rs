@@ -17,6 +17,7 @@ pub(crate) struct Replica {
     entry: Option<EntryBuilder>,
     /// Complete entries that wait until the group has committed earlier ones.
     queued: VecDeque<Vec<u8>>,
+    queued_bytes: usize,
     /// Last entry index of an unreplicated memory stream, which bypasses the WAL. `None` for other streams.
     memory_index: Option<u64>,
     is_leader: bool,
@@ -49,6 +50,7 @@ impl Replica {
             stream,
             entry: None,
             queued: VecDeque::new(),
+            queued_bytes: 0,
             memory_index: None,
             is_leader: false,
             pending_commands: BTreeSet::new(),
@@ -98,9 +100,8 @@ impl Replica {
         if is_leader {
             return BTreeSet::new();
         }
-        self.queued.clear();
         self.entry = None;
-        self.take_pending_commands()
+        self.take_unproposed().commands
     }
 
     pub(super) fn deliver(&mut self, now_ns: i64, effects: &mut Effects) {
@@ -147,6 +148,7 @@ impl Replica {
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();
         }
+        self.queued_bytes += data.len();
         self.queued.push_back(data);
     }
 
@@ -156,13 +158,15 @@ impl Replica {
         self.memory_index
     }
 
-    /// Takes the queued entries, for the replica that replaces this one.
+    /// Takes the queued entries and the pending commands.
     pub(crate) fn take_unproposed(&mut self) -> Unproposed {
+        self.queued_bytes = 0;
         Unproposed { entries: std::mem::take(&mut self.queued), commands: self.take_pending_commands() }
     }
 
     /// Queues the entries of the replica that this one has replaced.
     pub(crate) fn adopt_unproposed(&mut self, Unproposed { entries, commands }: Unproposed) {
+        self.queued_bytes += entries.iter().map(Vec::len).sum::<usize>();
         self.queued.extend(entries);
         self.pending_commands.extend(commands);
     }
@@ -172,11 +176,11 @@ impl Replica {
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.queued.iter().map(Vec::len).sum()
+        self.queued_bytes
     }
 
     pub(super) fn pop_queued(&mut self) -> Option<Vec<u8>> {
-        self.queued.pop_front()
+        self.queued.pop_front().inspect(|entry| self.queued_bytes -= entry.len())
     }
 
     /// Returns the stream's next deadline if it differs from the scheduled one.

@@ -473,10 +473,10 @@ impl Replicas {
         self.process_effects(group);
     }
 
-    /// Runs a query on a stream, as soon as that is not busy.
+    /// Runs a query on a stream. Most wait until that is not busy.
     pub(crate) fn query(&mut self, group: u32, query: Query, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
-        if replica.stream().is_busy() {
+        if replica.stream().is_busy() && query.waits_for_entries() {
             return self.busy.entry(group).or_default().waiting.push(WaitingQuery { query, request_id });
         }
         let result = replica.stream_mut().start_query(query, request_id, self.now_ns);

@@ -9,6 +9,7 @@ use natsfleet_streams::raft::{PeerId, RaftStatus, Role};
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::StreamEvent;
+use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::storage::wal::Raft;
 
@@ -105,6 +106,11 @@ impl LeaderTransfers {
     /// Hands over the groups that have settled, and resumes those whose transfer has failed.
     pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, now_ns: u64) {
         self.transfers.retain(|&group, transfer| {
+            // Only this leader can respond to a long entry, and the next one could not lead before its end either.
+            let is_working = |replica: &Replica| replica.stream().is_busy() && !replica.stream().store().awaits_disk();
+            if matches!(transfer.phase, Phase::Settling(_)) && replicas.get(group).is_some_and(is_working) {
+                transfer.until_ns = now_ns + STEP_TIMEOUT_NS;
+            }
             if now_ns < transfer.until_ns && !transfer.has_settled(raft, replicas, group, now_ns) {
                 return true;
             }

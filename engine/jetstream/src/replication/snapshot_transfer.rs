@@ -13,6 +13,8 @@ use natsfleet_streams::stream::Stream;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
+use crate::maintenance::checkpoints::Checkpoints;
+use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::storage::background::Pending;
 use crate::storage::block_files::{BlockFiles, StreamFiles};
@@ -57,6 +59,8 @@ pub(crate) struct SnapshotTransfers {
     /// Followers waiting for a snapshot.
     queued: VecDeque<(u32, PeerId)>,
     retry_at_ns: u64,
+    /// Streams that have begun a checkpoint for a queued snapshot. One is enough, even if it fails.
+    checkpointed: BTreeSet<u32>,
     /// Outgoing snapshots whose next chunk is being loaded from the disk.
     loading: BTreeSet<(u32, PeerId)>,
     /// Staging files of incoming snapshots.
@@ -92,6 +96,7 @@ impl SnapshotTransfers {
             outgoing: BTreeMap::new(),
             queued: VecDeque::new(),
             retry_at_ns: 0,
+            checkpointed: BTreeSet::new(),
             loading: BTreeSet::new(),
             incoming: BTreeMap::new(),
             storing: BTreeMap::new(),
@@ -172,6 +177,7 @@ impl SnapshotTransfers {
         &mut self,
         raft: &mut Raft,
         replicas: &mut Replicas,
+        checkpoints: &mut Checkpoints,
         may_replace: impl Fn(&Raft, &Replicas, u32, u32) -> bool,
     ) {
         for (group, to) in std::mem::take(&mut self.loading) {
@@ -182,11 +188,19 @@ impl SnapshotTransfers {
                 return;
             }
             let Some((group, to)) = self.queued.pop_front() else { return };
+            let is_outdated = |replica: &Replica| replica.stream().store().has_many_unsaved_indexes();
+            if !replicas.is_busy(group)
+                && replicas.get(group).is_some_and(is_outdated)
+                && self.checkpointed.insert(group)
+            {
+                checkpoints.start_one(raft, replicas, group);
+            }
             if replicas.is_busy(group) || replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
             {
                 self.queued.push_back((group, to));
                 continue;
             }
+            self.checkpointed.remove(&group);
             let is_permitted = may_replace(raft, replicas, group, to.node);
             let Some(replica) = replicas.get_mut(group) else { continue };
             if !is_permitted {
@@ -258,6 +272,7 @@ impl SnapshotTransfers {
     pub(crate) fn drop_group(&mut self, group: u32) {
         self.outgoing.retain(|(id, _), _| *id != group);
         self.queued.retain(|(id, _)| *id != group);
+        self.checkpointed.remove(&group);
         self.incoming.remove(&group);
     }
 

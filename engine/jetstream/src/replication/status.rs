@@ -82,8 +82,14 @@ pub(crate) fn node(
 }
 
 /// Returns the unhealthy replicas, each with a reason.
-pub(crate) fn unhealthy(raft: &Raft, replicas: &Replicas, now_ns: u64) -> BTreeMap<u32, ReplicaProblem> {
+pub(crate) fn unhealthy(
+    raft: &Raft,
+    replicas: &Replicas,
+    is_opening: impl Fn(u32) -> bool,
+    now_ns: u64,
+) -> BTreeMap<u32, ReplicaProblem> {
     let unhealthy = raft.unhealthy(now_ns).map(|(group, cause)| match cause {
+        Unhealthy::NoLeader if is_opening(group) => (group, ReplicaProblem::Behind),
         Unhealthy::NoLeader => (group, ReplicaProblem::NoLeader),
         Unhealthy::NotVoter => (group, ReplicaProblem::NotVoter),
         Unhealthy::Behind => (group, ReplicaProblem::Behind),
@@ -97,5 +103,10 @@ pub(crate) fn unhealthy(raft: &Raft, replicas: &Replicas, now_ns: u64) -> BTreeM
         _ if replica.is_stopped() => Some((group, ReplicaProblem::Stopped)),
         _ => replica.is_unwritable().then_some((group, ReplicaProblem::Unwritable)),
     });
-    unhealthy.chain(damaged).chain(repairing).chain(failed).collect()
+    // Raft counts the entries that a busy stream is still applying as applied.
+    let waits_to_lead = |&group: &u32| {
+        raft.role(group) == Some(Role::Leader) && replicas.get(group).is_some_and(|replica| !replica.is_leader())
+    };
+    let waiting = replicas.paused().into_iter().filter(waits_to_lead).map(|group| (group, ReplicaProblem::Behind));
+    unhealthy.chain(waiting).chain(damaged).chain(repairing).chain(failed).collect()
 }

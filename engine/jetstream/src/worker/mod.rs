@@ -383,8 +383,7 @@ impl StreamWorker {
         let (mut rest, mut admitted, mut bytes) = (batch, 0, 0);
         while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
             bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
-            let unapplied = (replica.queued_bytes() + self.raft.buffered_bytes(group)) as u64;
-            if self.check_publish(group, bytes + unapplied).is_some() {
+            if self.check_publish(group, bytes + self.raft.buffered_bytes(group) as u64).is_some() {
                 break;
             }
             admitted = batch.len() - rest.len();
@@ -445,10 +444,10 @@ impl StreamWorker {
         let fault = fault.or(stall.map(|cause| cause.to_string()));
         let (account, config) = (replica.stream().setup().account, replica.stream().config());
         let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
-        let mut rejection = self.replicas.quotas().check(account, config.num_replicas, storage, bytes);
+        let waiting = (replica.queued_bytes() + replica.stream().backlog_bytes()) as u64;
+        let mut rejection = self.replicas.quotas().check(account, config.num_replicas, storage, bytes + waiting);
         if rejection.is_none() && storage == Storage::Memory {
-            let unapplied =
-                (replica.queued_bytes() + self.raft.buffered_bytes(group) + replica.stream().backlog_bytes()) as u64;
+            let unapplied = waiting + self.raft.buffered_bytes(group) as u64;
             rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
         }
         if rejection.is_some() || bypasses_wal {
@@ -527,9 +526,12 @@ impl StreamWorker {
 
     /// Call before checkpoints are started, because a snapshot cannot start while its stream writes one.
     fn advance_snapshots(&mut self) {
-        self.snapshots.advance(&mut self.raft, &mut self.replicas, |raft, replicas, group, node| {
-            self.repairs.permits_snapshot(raft, replicas, group, node)
-        });
+        self.snapshots.advance(
+            &mut self.raft,
+            &mut self.replicas,
+            &mut self.checkpoints,
+            |raft, replicas, group, node| self.repairs.permits_snapshot(raft, replicas, group, node),
+        );
     }
 
     fn check_files(&mut self, check: fn(&mut FileChecks, RepairContext<'_>)) {

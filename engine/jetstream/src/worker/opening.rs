@@ -46,6 +46,10 @@ impl StreamWorker {
         self.add_opened(request, request_id, (open(found.files), found.is_damaged));
     }
 
+    pub(super) fn is_opening(&self, group: u32) -> bool {
+        self.opening.iter().any(|opening| opening.request.setup.group == group)
+    }
+
     /// Adds the streams that other threads have opened, and waits for the one that is `awaited`.
     pub(super) fn finish_opening(&mut self, awaited: Option<u32>) {
         for mut opening in std::mem::take(&mut self.opening) {

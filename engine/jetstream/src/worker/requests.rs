@@ -190,7 +190,8 @@ impl StreamWorker {
                 return reply(OperationReply::Status(Box::new(status)));
             }
             Operation::Inspect {} => {
-                return reply(OperationReply::Inspect(status::unhealthy(&self.raft, &self.replicas, now_ns)))
+                let unhealthy = status::unhealthy(&self.raft, &self.replicas, |group| self.is_opening(group), now_ns);
+                return reply(OperationReply::Inspect(unhealthy));
             }
             Operation::EncryptionStatus {} => {
                 return reply(OperationReply::EncryptionStatus(self.reencryption.status()))

@@ -34,6 +34,9 @@ pub enum Query {
     Consumers {
         #[serde(default)]
         names: Option<Vec<String>>,
+        /// As in `InfoRequest`.
+        #[serde(default)]
+        at_once: bool,
     },
     /// Gets up to `limit` consumers in name order, starting after the name `after`.
     ConsumerDefinitions {
@@ -85,6 +88,19 @@ pub struct InfoRequest {
     pub subjects_filter: String,
     /// The number of matching subjects to skip.
     pub offset: usize,
+    /// For monitoring: do not wait for the end of a long entry, of which the answer may then show a part.
+    pub at_once: bool,
+}
+
+impl Query {
+    /// Returns whether the query waits while its stream is in the middle of a long entry.
+    pub fn waits_for_entries(&self) -> bool {
+        match self {
+            Self::Info(InfoRequest { at_once, .. }) | Self::Consumers { at_once, .. } => !at_once,
+            Self::ConsumerDefinitions { .. } | Self::Sources { like: None } => false,
+            _ => true,
+        }
+    }
 }
 
 /// A stream's state, and the paging of its subject counts.

@@ -15,8 +15,6 @@ use crate::wal::{FileError, LogPosition, PayloadFile, Record, Wal, WalFiles};
 
 /// Soft limit on payload bytes delivered per group in one `Ready`.
 const MAX_APPLY_BYTES: usize = 16 << 20;
-/// A stream ordinarily applies entries of this size in one step.
-const QUICKLY_APPLIED_BYTES: usize = 64 << 10;
 /// Payload bytes that a leader caches for slightly lagging followers.
 const LEADER_CACHE_BYTES: usize = 4 << 20;
 
@@ -322,9 +320,6 @@ impl<F: WalFiles> MultiRaft<F> {
                 };
                 bytes += data.len();
                 out.committed.push(CommittedEntry { group, index, term, data });
-            } else if bytes > QUICKLY_APPLIED_BYTES {
-                // This entry may begin a term, after which the replica counts as healthy. Its stream may pause first.
-                break;
             }
             replica.applying_index = index;
         }

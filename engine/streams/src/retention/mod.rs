@@ -18,9 +18,10 @@ use crate::api::{StreamContext, StreamSetup};
 use crate::consumer::{Consumer, ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
+use crate::encoding::pieces::Pieces;
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, StorageError, Store, SubjectId, Unreadable, MESSAGE_WORK, STEP_WORK};
+use crate::store::{BlockStorage, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
 use holds::Holds;
 use removals::Removal;
@@ -111,8 +112,8 @@ impl<B: BlockStorage> Contents<B> {
 
     /// Computes the due times of the schedules that are to restart. After an error, another call continues.
     #[inline]
-    pub(crate) fn restart_schedules(&mut self) -> Result<(), Unreadable> {
-        self.schedules.restart(&mut self.store)
+    pub(crate) fn restart_schedules(&mut self, step: Step) -> Result<(), Halt> {
+        self.schedules.restart(&mut self.store, step)
     }
 
     pub(crate) fn loading(&self) -> Loading {
@@ -134,8 +135,8 @@ impl<B: BlockStorage> Contents<B> {
         (self.schedules, self.was_purged) = Default::default();
     }
 
-    pub(crate) fn save_format2(&self, out: &mut Vec<u8>) {
-        out.extend([self.was_purged.into(), self.loading as u8]);
+    pub(crate) fn save_format2(&mut self, out: &mut Pieces) {
+        out.open().extend([self.was_purged.into(), self.loading as u8]);
         self.schedules.save(out);
     }
 

@@ -134,10 +134,9 @@ impl<B: BlockStorage> Contents<B> {
     ) -> Result<(), Unfinished> {
         match removal {
             Removal::Before(seq) => {
-                let removed = self.store.remove_before(*seq, step);
+                self.store.remove_before(*seq, step)?;
                 let first = self.store.totals().first_seq;
-                self.schedules.on_purged(first);
-                removed?;
+                self.schedules.on_purged(first, &self.store, step)?;
                 self.expiry.on_purged(first, &self.store, step)?;
                 self.consumers.on_purged(first);
             }

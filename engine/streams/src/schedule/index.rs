@@ -4,16 +4,20 @@
 //! zone database, so only the leader acts on them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
 use memchr::memmem::Finder;
 
+use super::pages::Pages;
 use super::{ScheduleHeaders, HEADER_PREFIX};
 use crate::api::ClockStep;
 use crate::encoding::binary::{Reader, Writer};
+use crate::encoding::pieces::Pieces;
 use crate::encoding::times::parse_time;
 use crate::entry::InboundMessage;
-use crate::store::{BlockStorage, Store, Unreadable};
+use crate::retention::Halt;
+use crate::store::{BlockStorage, Step, Store, Unfinished, MESSAGE_WORK};
 
 /// After a backward clock step of up to this size, schedules wait for the clock so that no occurrence fires twice.
 const STEP_WAIT_NS_MAX: i64 = 3 * 3600 * 1_000_000_000;
@@ -43,6 +47,7 @@ pub(crate) struct ScheduleIndex {
     by_due: BTreeSet<(i64, u64)>,
     /// The schedules whose due time `restart` has yet to compute, with the time of the restart. They do not fire.
     restarts: BTreeMap<u64, i64>,
+    pages: Pages,
 }
 
 impl ScheduleIndex {
@@ -85,10 +90,18 @@ impl ScheduleIndex {
         }
     }
 
-    pub(crate) fn on_purged(&mut self, first: u64) {
+    pub(crate) fn on_purged(
+        &mut self,
+        first: u64,
+        store: &Store<impl BlockStorage>,
+        step: Step,
+    ) -> Result<(), Unfinished> {
         while let Some((&seq, _)) = self.by_seq.range(..first).next() {
+            store.check_step(step)?;
+            store.add_work(MESSAGE_WORK);
             self.take(seq);
         }
+        Ok(())
     }
 
     /// Skips the past occurrences of repeating schedules that have produced no stored message. After a restore, those
@@ -108,8 +121,11 @@ impl ScheduleIndex {
 
     /// Computes the due times of the schedules that are to restart. After an error, another call continues.
     #[inline]
-    pub(crate) fn restart(&mut self, store: &mut Store<impl BlockStorage>) -> Result<(), Unreadable> {
+    pub(crate) fn restart(&mut self, store: &mut Store<impl BlockStorage>, step: Step) -> Result<(), Halt> {
         while let Some((&seq, &now_ns)) = self.restarts.first_key_value() {
+            store.check_step(step)?;
+            store.await_message(seq, step)?;
+            store.add_work(2 * MESSAGE_WORK);
             let message = store.message_for_entry(seq)?;
             let pattern = message.and_then(|message| ScheduleHeaders::parse(message.headers).parse_pattern());
             if let Some(schedule) = self.take(seq) {
@@ -144,10 +160,12 @@ impl ScheduleIndex {
         self.by_subject.insert(Arc::clone(&schedule.subject), seq);
         self.by_due.insert((schedule.due_ns, seq));
         self.by_seq.insert(seq, schedule);
+        self.pages.on_changed(seq, |seqs| encode(&self.by_seq, seqs));
     }
 
     fn take(&mut self, seq: u64) -> Option<Schedule> {
         let schedule = self.by_seq.remove(&seq)?;
+        self.pages.on_changed(seq, |seqs| encode(&self.by_seq, seqs));
         self.restarts.remove(&seq);
         self.by_subject.remove(&schedule.subject);
         self.by_due.remove(&(schedule.due_ns, seq));
@@ -159,15 +177,9 @@ impl ScheduleIndex {
         Some((seq, self.take(seq)?))
     }
 
-    pub(crate) fn save(&self, out: &mut Vec<u8>) {
-        let mut out = Writer(out);
-        out.u64(self.by_seq.len() as u64);
-        for (&seq, schedule) in &self.by_seq {
-            out.u64(seq);
-            out.string(&schedule.subject);
-            out.u64(schedule.revision);
-            out.u64(schedule.due_ns as u64);
-        }
+    pub(crate) fn save(&mut self, out: &mut Pieces) {
+        Writer(out.open()).u64(self.by_seq.len() as u64);
+        self.pages.save(out, |seqs| encode(&self.by_seq, seqs));
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
@@ -177,4 +189,16 @@ impl ScheduleIndex {
         }
         Some(())
     }
+}
+
+fn encode(schedules: &BTreeMap<u64, Schedule>, seqs: RangeInclusive<u64>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut out = Writer(&mut bytes);
+    for (&seq, schedule) in schedules.range(seqs) {
+        out.u64(seq);
+        out.string(&schedule.subject);
+        out.u64(schedule.revision);
+        out.u64(schedule.due_ns as u64);
+    }
+    bytes
 }

@@ -2,6 +2,7 @@
 
 mod cron;
 mod index;
+mod pages;
 mod pattern;
 
 pub(crate) use index::{Firing, ScheduleIndex};

@@ -112,7 +112,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Estimates the bytes that a checkpoint writes.
     pub fn checkpoint_bytes(&self) -> u64 {
-        (self.subjects.saved_bytes().max(self.subjects.id_count() * 32) + self.block_list_bytes + SLOTS_MAX) as u64
+        (self.subjects.saved_bytes().max(self.subjects.len() * 32) + self.block_list_bytes + SLOTS_MAX) as u64
     }
 
     /// Returns the size of the entries of all blocks but the last.

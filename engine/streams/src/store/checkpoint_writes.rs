@@ -190,13 +190,15 @@ impl<B: BlockStorage> Store<B> {
             self.rewrite_block(block)?;
         }
         let sealed = self.segments.len() - usize::from(self.has_active_block);
-        let mut indexes = Vec::new();
+        let (mut indexes, mut encoded) = (Vec::new(), std::mem::take(&mut self.encoded_indexes));
         for segment in self.segments.iter_mut().take(sealed).filter(|segment| segment.sparse.is_none()) {
             if !self.options.keeps_indexes {
                 segment.summarize();
             }
             let Some(index) = segment.index().filter(|_| !segment.has_file()) else { continue };
-            indexes.push((segment.block, index_file::encode(segment.block, &index.columns)));
+            let file =
+                encoded.remove(&segment.block).unwrap_or_else(|| index_file::encode(segment.block, &index.columns));
+            indexes.push((segment.block, file));
             segment.set_has_file(true);
             // Cancel the pending deletion of a same-named index left by a crash.
             self.obsolete.retain(|(name, _)| *name != FileName::Index(segment.block));

@@ -17,6 +17,9 @@ use super::{index_file, SeqSet, Store};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 
+/// An export copies the indexes that have no file in one step.
+const INLINE_INDEX_BYTES_MAX: usize = 4 << 20;
+
 /// An export in progress.
 #[derive(Debug)]
 pub struct Export {
@@ -70,6 +73,11 @@ impl Export {
 }
 
 impl<B: BlockStorage> Store<B> {
+    /// Returns whether so many indexes lack a file that an export should follow a checkpoint.
+    pub fn has_many_unsaved_indexes(&self) -> bool {
+        self.encoded_indexes.values().map(Vec::len).sum::<usize>() > INLINE_INDEX_BYTES_MAX
+    }
+
     /// Starts an export whose checkpoint includes `extra`. Must be followed by [`Store::end_export`].
     ///
     /// This syncs nothing, but waits for a running checkpoint, which writes index files. An index without a file is sent

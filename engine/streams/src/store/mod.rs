@@ -97,7 +97,7 @@ use work::{Work, APPEND_WORK, NEW_SUBJECT_WORK};
 
 /// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
-/// The newest full blocks, whose summaries are left to the next checkpoint.
+/// The newest full blocks, whose summaries and index files are left to the next checkpoint.
 const UNSUMMARIZED_MAX: usize = 2;
 /// A sparse index of fewer messages is no larger than the summary of a dense one.
 const DENSE_MESSAGES_MIN: u64 = 128;
@@ -175,6 +175,8 @@ pub struct Store<B: BlockStorage> {
     /// Buffers of sealed blocks whose write failed.
     unwritten_tails: Vec<Tail>,
     pages: ReadCache,
+    /// Index files for the next checkpoint, by block. Like written ones, they may list messages that were removed since.
+    encoded_indexes: BTreeMap<u64, Vec<u8>>,
     next_block: u64,
     /// Whether to compress full blocks.
     compress: bool,
@@ -238,6 +240,7 @@ impl<B: BlockStorage> Store<B> {
             planned: VecDeque::new(),
             unwritten_tails: Vec::new(),
             pages: ReadCache::default(),
+            encoded_indexes: BTreeMap::new(),
             next_block: 0,
             compress: false,
             compressed: BTreeSet::new(),
@@ -415,11 +418,16 @@ impl<B: BlockStorage> Store<B> {
             segment.shrink();
         }
         self.trim_segment(self.segments.len().saturating_sub(1));
-        // With rare checkpoints, the next one would have to summarize many blocks in one step.
+        // With rare checkpoints, the next one would have to summarize and encode many blocks in one step.
         let behind = self.segments.iter_mut().rev().nth(UNSUMMARIZED_MAX);
         if let Some(segment) = behind.filter(|segment| segment.sparse.is_none() && !segment.has_file()) {
             if !self.options.keeps_indexes && !self.options.in_memory {
                 segment.summarize();
+            }
+            if let Some(index) = segment.index().filter(|_| !self.options.in_memory) {
+                self.encoded_indexes
+                    .entry(segment.block)
+                    .or_insert_with(|| index_file::encode(segment.block, &index.columns));
             }
         }
         std::mem::take(&mut self.tail)
@@ -546,6 +554,7 @@ impl<B: BlockStorage> Store<B> {
     fn retire_segment(&mut self, segment: &Segment) {
         self.unwritten_tails.retain(|tail| tail.block != segment.block);
         self.pages.invalidate(segment.block);
+        self.encoded_indexes.remove(&segment.block);
         self.stale_records.remove(&segment.block);
         self.damage.broken.remove(&segment.block);
         self.loading.unavailable.get_mut().remove(&segment.block);

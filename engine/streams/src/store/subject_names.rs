@@ -4,6 +4,7 @@
 //! checkpoint shares the pages instead of copying them. The totals are in the same pages, so growing never copies them all.
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::signature::{Pattern, Signature};
@@ -12,6 +13,8 @@ use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 
 const PAGE_IDS: usize = if cfg!(test) { 4 } else { 128 };
+/// A checkpoint removes the released names of so many pages in about a millisecond. With more, a release does one page.
+const UNCLEANED_PAGES_MAX: usize = if cfg!(test) { 2 } else { 512 };
 /// Each name follows its length.
 const LENGTH_BYTES: usize = size_of::<u16>();
 
@@ -32,6 +35,7 @@ pub(super) struct Entry {
 #[derive(Debug, Default)]
 struct Page {
     names: Arc<Vec<u8>>,
+    /// Empty, as are the signatures, if the page is full of unused IDs.
     entries: Vec<Entry>,
     signatures: Vec<Signature>,
     /// It still holds the name of a released ID.
@@ -44,6 +48,11 @@ pub(super) struct SubjectNames {
     len: usize,
     /// The capacity of the names in all pages.
     page_bytes: usize,
+    /// The pages that have released names, in the order of their first releases.
+    uncleaned: VecDeque<usize>,
+    /// The number of pages without entries, and what stands for each of their IDs.
+    vacant_pages: usize,
+    vacant_entry: Entry,
 }
 
 impl SubjectNames {
@@ -53,14 +62,16 @@ impl SubjectNames {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.pages.iter().flat_map(|page| &page.entries)
+        (0..self.len as SubjectId).filter_map(|id| self.entry(id))
     }
 
     #[inline]
     pub(super) fn entry(&self, id: SubjectId) -> Option<&Entry> {
-        self.pages.get(id as usize / PAGE_IDS)?.entries.get(id as usize % PAGE_IDS)
+        let entries = &self.pages.get(id as usize / PAGE_IDS)?.entries;
+        entries.get(id as usize % PAGE_IDS).or_else(|| entries.is_empty().then_some(&self.vacant_entry))
     }
 
+    /// May return `None` for an unused ID.
     #[inline]
     pub(super) fn entry_mut(&mut self, id: SubjectId) -> Option<&mut Entry> {
         self.pages.get_mut(id as usize / PAGE_IDS)?.entries.get_mut(id as usize % PAGE_IDS)
@@ -104,6 +115,12 @@ impl SubjectNames {
     /// Gives a name an unused ID.
     pub(super) fn replace(&mut self, id: SubjectId, name: &[u8]) {
         let (page, at, length) = (id as usize / PAGE_IDS, id as usize % PAGE_IDS, name.len() as u16);
+        if self.pages[page].entries.is_empty() {
+            let unused = |at| Entry { offset: (at * LENGTH_BYTES) as u32, ..Entry::default() };
+            self.pages[page].entries = (1..=PAGE_IDS).map(unused).collect();
+            self.pages[page].signatures = vec![Signature::of(b""); PAGE_IDS];
+            self.vacant_pages -= 1;
+        }
         self.pages[page].signatures[at] = Signature::of(name);
         let entries = &mut self.pages[page].entries;
         let offset = entries[at].offset;
@@ -119,10 +136,38 @@ impl SubjectNames {
         });
     }
 
-    /// Marks an ID as unused. It keeps its name until it is replaced or saved.
+    /// Marks an ID as unused. It keeps its name at least until it is replaced or saved, or another one is released.
     pub(super) fn release(&mut self, id: SubjectId) {
-        let page = &mut self.pages[id as usize / PAGE_IDS];
-        (page.entries[id as usize % PAGE_IDS].is_released, page.has_released) = (true, true);
+        let Some(entry) = self.entry_mut(id) else { return };
+        entry.is_released = true;
+        if !std::mem::replace(&mut self.pages[id as usize / PAGE_IDS].has_released, true) {
+            self.clean_down_to(UNCLEANED_PAGES_MAX);
+            self.uncleaned.push_back(id as usize / PAGE_IDS);
+        }
+    }
+
+    /// Removes released names until no more than so many pages have any.
+    fn clean_down_to(&mut self, pages_max: usize) {
+        while let Some(at) = (self.uncleaned.len() > pages_max).then(|| self.uncleaned.pop_front()).flatten() {
+            let page = &mut self.pages[at];
+            let kept = page.entries.iter().filter(|entry| !entry.is_released).map(|entry| usize::from(entry.length));
+            let mut names = Vec::with_capacity(page.entries.len() * LENGTH_BYTES + kept.sum::<usize>());
+            for entry in &mut page.entries {
+                entry.length = if entry.is_released { 0 } else { entry.length };
+                entry.offset = push_name(&mut names, &page.names[entry.offset as usize..][..entry.length.into()]);
+            }
+            self.page_bytes = self.page_bytes - page.names.capacity() + names.capacity();
+            (page.names, page.has_released) = (Arc::new(names), false);
+            self.vacate_if_unused(at);
+        }
+    }
+
+    fn vacate_if_unused(&mut self, at: usize) {
+        let page = &mut self.pages[at];
+        if page.entries.len() == PAGE_IDS && page.entries.iter().all(|entry| entry.length == 0 && entry.count == 0) {
+            (page.entries, page.signatures) = Default::default();
+            self.vacant_pages += 1;
+        }
     }
 
     fn change_page<T>(&mut self, page: usize, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
@@ -136,26 +181,16 @@ impl SubjectNames {
     /// Writes all names in ID order. An unused ID has an empty one.
     pub(super) fn save(&mut self, out: &mut Pieces) {
         out.open().extend_from_slice(&(self.len as u32).to_le_bytes());
-        for page in &mut self.pages {
-            if std::mem::take(&mut page.has_released) {
-                let mut names = Vec::with_capacity(page.names.len());
-                for entry in &mut page.entries {
-                    entry.length = if entry.is_released { 0 } else { entry.length };
-                    entry.offset = push_name(&mut names, &page.names[entry.offset as usize..][..entry.length.into()]);
-                }
-                names.shrink_to_fit();
-                self.page_bytes = self.page_bytes - page.names.capacity() + names.capacity();
-                page.names = Arc::new(names);
-            }
-            out.share(&page.names);
-        }
+        self.clean_down_to(0);
+        self.pages.iter().for_each(|page| out.share(&page.names));
     }
 
     pub(super) fn restore(rest: &mut Reader<'_>) -> Option<Self> {
         let mut names = Self::default();
         for _ in 0..rest.u32()? {
             let length = rest.u16()?;
-            names.push(rest.bytes(length.into())?);
+            let id = names.push(rest.bytes(length.into())?);
+            names.vacate_if_unused(id as usize / PAGE_IDS);
         }
         Some(names)
     }
@@ -167,7 +202,7 @@ impl SubjectNames {
 
     pub(super) fn footprint_bytes(&self) -> usize {
         self.page_bytes
-            + self.len * (size_of::<Entry>() + size_of::<Signature>())
+            + (self.len - self.vacant_pages * PAGE_IDS) * (size_of::<Entry>() + size_of::<Signature>())
             + self.pages.capacity() * size_of::<Page>()
     }
 }

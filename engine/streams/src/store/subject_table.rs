@@ -9,6 +9,8 @@ use super::subjects::SubjectId;
 /// With more subjects than this, the index has `TABLES` tables instead of one.
 const SINGLE_TABLE_SUBJECTS: usize = if cfg!(test) { 64 } else { 1 << 15 };
 const TABLES: usize = if cfg!(test) { 4 } else { 256 };
+/// A table shrinks when its IDs and this many more fill less than an eighth of it.
+const SPARE_SLOTS: usize = 128;
 
 /// An ID with the hash of its name, so that resizing and probing need not read the names.
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +72,11 @@ impl SubjectTable {
         let is_found =
             self.tables[at].find_entry(table_hash(hash), |slot| slot.id == id).map(|found| found.remove()).is_ok();
         self.len -= usize::from(is_found);
+        let table = &mut self.tables[at];
+        // Its capacity does not count the slots that removals have blocked.
+        if (table.len() + SPARE_SLOTS) * size_of::<Slot>() * 8 < table.allocation_size() {
+            table.shrink_to(table.len() * 2, |slot| table_hash(slot.hash));
+        }
         is_found
     }
 

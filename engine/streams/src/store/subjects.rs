@@ -168,7 +168,7 @@ impl Subjects {
         }
     }
 
-    /// Removes a subject that has no messages left. Its ID still resolves until it is reused or a checkpoint is taken.
+    /// Removes a subject that has no messages left. Its ID still resolves until the next change or checkpoint.
     pub(super) fn release(&mut self, id: SubjectId) {
         let short_hash = self.hash.hash_one(self.names.name(id)) as u32;
         if self.ids.remove(short_hash, id) {
@@ -254,6 +254,18 @@ impl Subjects {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_shrinks_with_the_subjects_and_their_ids_can_be_reused() {
+        let mut subjects = Subjects::new(1);
+        let name = |number| format!("a.subject.of.an.ordinary.length.{number}").into_bytes();
+        (0..10_000).for_each(|number| _ = subjects.intern(&name(number)));
+        let full = subjects.footprint_bytes();
+        (10..10_000).for_each(|id| subjects.release(id));
+        assert!(subjects.footprint_bytes() + 10_000 * 70 < full, "{} of {full}", subjects.footprint_bytes());
+        let ids: Vec<SubjectId> = (0..10_000).map(|number| subjects.intern(&name(number))).collect();
+        assert!((0..).zip(ids).all(|(number, id)| subjects.get(id).unwrap().name() == name(number) && id < 10_000));
+    }
 
     #[test]
     fn id_is_reused_after_epoch_change() {

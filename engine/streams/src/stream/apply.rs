@@ -41,6 +41,7 @@ fn record_work(kind: RecordKind, body: &[u8]) -> u64 {
     match kind {
         RecordKind::Command => 256 + body.len() as u64 / 4,
         RecordKind::Deliveries => 2 + body.len() as u64 / 8,
+        RecordKind::Publisher | RecordKind::DeadLetter => MESSAGE_WORK,
         RecordKind::Sourced => 4,
         _ => 2,
     }
@@ -214,7 +215,7 @@ impl<B: BlockStorage> Stream<B> {
         if let Some(purge) = self.running_purge.take() {
             purge.respond(self.messages(), out);
         }
-        self.contents.restart_schedules()?;
+        self.contents.restart_schedules(step)?;
         if self.must_expire {
             let ctx = &mut self.env.context(out);
             self.publisher.expire(ctx);
@@ -228,7 +229,7 @@ impl<B: BlockStorage> Stream<B> {
             if let Some(previous) = self.replaced_config.take() {
                 self.complete_update(&previous, out);
                 self.contents.continue_removals(step, &mut self.env.context(out))?;
-                self.contents.restart_schedules()?;
+                self.contents.restart_schedules(step)?;
             }
         }
         Ok(())

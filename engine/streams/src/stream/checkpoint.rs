@@ -236,7 +236,7 @@ impl<B: BlockStorage> Stream<B> {
         self.sourcing.save(out);
         self.publisher.save(&self.ingest, format, out);
         if format >= Format::V2 {
-            self.contents.save_format2(out);
+            self.contents.save_format2(&mut pieces);
         }
         self.ingest.save_window(&mut pieces);
         self.contents.consumers_mut().save(format, &mut pieces);
@@ -251,7 +251,10 @@ impl<B: BlockStorage> Stream<B> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
         self.contents.consumers_mut().save(Format::V1, &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
-        let (mut window, mut deadlines) = (Pieces::default(), Pieces::default());
+        let [mut window, mut deadlines, mut schedules] = <[Pieces; 3]>::default();
+        if format >= Format::V2 {
+            self.contents.save_format2(&mut schedules);
+        }
         self.contents.expiry().save_deadlines(&mut deadlines);
         self.ingest.save_window(&mut window);
         let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
@@ -271,11 +274,7 @@ impl<B: BlockStorage> Stream<B> {
             StatePart { name: "duplicate windows", bytes: window.join(0) },
             part("sources", &|out| self.sourcing.save(out)),
             part("batches", &|out| self.publisher.save(&self.ingest, format, out)),
-            part("schedules", &|out| {
-                if format >= Format::V2 {
-                    self.contents.save_format2(out)
-                }
-            }),
+            StatePart { name: "schedules", bytes: schedules.join(0) },
             part("dead letters", &|out| self.dead_letters.save(format, out)),
             StatePart { name: "consumers", bytes: consumers.join(0) },
         ]

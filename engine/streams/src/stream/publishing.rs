@@ -7,7 +7,7 @@ use crate::retention::Loading;
 use crate::store::BlockStorage;
 
 /// Target size of the scheduled messages in one entry.
-const FIRING_BYTES_MAX: usize = 1 << 20;
+const FIRING_BYTES_MAX: usize = 256 << 10;
 
 /// Scheduled messages for the caller to propose, if the stream may store that many bytes.
 #[derive(Debug)]
@@ -56,6 +56,7 @@ impl<B: BlockStorage> Stream<B> {
         let config = self.env.config();
         if !config.allow_msg_schedules
             || config.sealed
+            || self.is_busy()
             || self.contents.loading() != Loading::Idle
             || !self.env.is_leader()
         {

@@ -39,7 +39,7 @@ impl<B: BlockStorage> Stream<B> {
                 let page = self.contents.consumers().iter_after(&after).take(limit);
                 QueryReply::ConsumerDefinitions(page.map(|consumer| consumer.definition(ctx.setup)).collect())
             }
-            Query::Consumers { names } => {
+            Query::Consumers { names, .. } => {
                 let names = names.unwrap_or_else(|| self.contents.consumers().names().map(str::to_string).collect());
                 let (consumers, ctx) = self.contents.consumer_context(now_ns, ctx);
                 let views = names.iter().filter_map(|name| {

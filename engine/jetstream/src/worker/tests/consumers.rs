@@ -82,7 +82,10 @@ fn command_that_does_not_parse_stops_the_group_at_every_start() {
             assert_eq!(cluster.messages(node), 1);
             let worker = cluster.worker(node);
             assert_ne!(worker.raft.role(GROUP), Some(Role::Leader));
-            assert_eq!(status::unhealthy(&worker.raft, &worker.replicas, 0)[&GROUP], ReplicaProblem::Stopped);
+            assert_eq!(
+                status::unhealthy(&worker.raft, &worker.replicas, |_| false, 0)[&GROUP],
+                ReplicaProblem::Stopped
+            );
             cluster.checkpoint(node);
             cluster.checkpoint(node);
         }

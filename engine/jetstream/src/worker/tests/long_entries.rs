@@ -54,6 +54,10 @@ fn other_streams_go_on_during_a_purge_and_its_own_requests_see_all_of_it() {
     cluster.wait_for("the other stream's ack", |cluster| !cluster.sent.is_empty());
     assert_eq!(cluster.sent.remove(0).payload, r#"{"stream":"O","seq":1}"#);
     assert!(cluster.is_busy(1) && cluster.reply_to(1, 8).is_none());
+    let query = Query::Info(InfoRequest { at_once: true, ..InfoRequest::default() });
+    cluster.worker(1).execute(Request::Query { group: GROUP, query, id: 6 });
+    cluster.wait_for("the answer for monitoring", |cluster| cluster.reply_to(1, 6).is_some());
+    assert!(cluster.is_busy(1));
     cluster.client_send(1, InboundKind::Publish, "a", b"new");
 
     while cluster.sent.len() < 2 {
@@ -92,6 +96,10 @@ fn purge_is_complete_after_a_kill_or_a_shutdown_in_its_middle() {
             cluster.worker(1).close();
         }
         cluster.restart(1, &placement, CONFIG);
+        cluster.wait_for("a healthy node", |cluster| {
+            let reply = cluster.request(1, |worker| worker.submit(Operation::Inspect {}, 9));
+            matches!(reply, Reply::Operation(OperationReply::Inspect(problems)) if problems.is_empty())
+        });
         cluster.publish(1, b"new");
         assert_eq!((cluster.messages(1), cluster.warnings().len()), (2, 0));
     }
@@ -201,4 +209,18 @@ fn memory_stream_is_copied_in_steps_and_keeps_what_arrives_meanwhile() {
             assert_eq!((cluster.messages(1), cluster.sent[0].payload.as_str()), (2, r#"{"stream":"S","seq":51}"#));
         }
     }
+}
+
+#[test]
+fn step_down_waits_for_the_response_to_a_purge_of_several_seconds() {
+    let (mut cluster, _) = Cluster::with_stream(3);
+    let old = cluster.begin_purge();
+    cluster.worker(old).submit(Operation::TransferLeadership { group: GROUP, node: 0 }, 5);
+    while cluster.is_busy(old) {
+        cluster.wall_ns.fetch_add(100 * STEP_NS, Ordering::Relaxed);
+        cluster.step();
+        assert_eq!(cluster.worker(old).raft.role(GROUP), Some(Role::Leader));
+    }
+    assert!(cluster.reply_to(old, 8).is_some());
+    cluster.wait_for("the transfer", |cluster| cluster.leader(GROUP) != old);
 }

@@ -425,7 +425,8 @@ impl Cluster {
         self.clients.history.check_all_consumed()?;
         let (now_ns, removes_acked) = (self.now_ns, self.scenario.removes_acked());
         let leader = self.leader()?;
-        let views = match leader.stream.query(Query::Consumers { names: None }, leader.wall_ns(now_ns)) {
+        let views = match leader.stream.query(Query::Consumers { names: None, at_once: false }, leader.wall_ns(now_ns))
+        {
             Ok(QueryReply::Consumers(views)) => views,
             other => return Err(format!("the consumers cannot be listed: {other:?}")),
         };

@@ -400,3 +400,18 @@ fn position_that_is_set_in_parts_equals_the_whole() {
         assert!(whole == split, "{metadata}");
     }
 }
+
+#[test]
+fn schedules_are_purged_in_steps_and_the_others_are_saved() {
+    let extra = json!({"allow_msg_schedules": true, "allow_rollup_hdrs": true});
+    for (request, left) in [(json!({}), 0), (json!({"keep": 9}), 9)] {
+        let mut harness = Harness::new(extra.clone());
+        harness.fill_groups(MESSAGES, 1, "Nats-Schedule: @every 1h\r\nNats-Schedule-Target: a.target");
+        harness.stream.checkpoint().unwrap();
+        let entry = harness.entry_for(json!({"purge": request}));
+        assert!(harness.commit_in_steps(entry, extra.clone()) > 10);
+        harness.stream.checkpoint().unwrap();
+        let (opened, _) = Stream::open(setup(), config(extra.clone()), harness.stream.into_blocks()).unwrap();
+        assert_eq!(opened.contents.schedules().due(i64::MAX).count(), left);
+    }
+}
