@@ -18,6 +18,7 @@ use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
 use crate::interface::ReadCounters;
 use crate::replicas::table::{to_message, Replicas};
+use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::wal::Raft;
 
 /// A replica answers from its own copy after this long without a leader. An election normally ends sooner.
@@ -94,8 +95,10 @@ struct Responder {
     output: Output,
     /// The time that each stream has spent on answers in this iteration.
     spent_ns: BTreeMap<u32, u64>,
-    /// The requests being answered may wait for the repair of a message.
+    /// The requests being answered may wait in the queue for the repair or the loading of a message.
     awaits_repair: bool,
+    /// A request of this iteration waits for a message to be loaded.
+    awaits_load: bool,
     clock: Clock,
 }
 
@@ -127,6 +130,7 @@ impl DirectGets {
                 output: Output::default(),
                 spent_ns: BTreeMap::new(),
                 awaits_repair: false,
+                awaits_load: false,
                 clock,
             },
             clock,
@@ -141,6 +145,7 @@ impl DirectGets {
     /// Starts an iteration. More output is allowed if the router has taken the earlier answers.
     pub(crate) fn renew(&mut self, has_output_backlog: bool) {
         self.responder.spent_ns.clear();
+        self.responder.awaits_load = false;
         if !has_output_backlog {
             self.responder.output = Output::default();
         }
@@ -211,6 +216,7 @@ impl DirectGets {
         let is_out_of_time = self.responder.spent_ns.values().any(|spent_ns| *spent_ns >= STREAM_TIME_NS);
         let interval_ns = match self.responder.output.has_waiting {
             true if is_out_of_time => 0,
+            true if self.responder.awaits_load => LOAD_POLL_NS,
             true => OUTPUT_POLL_NS,
             false => POLL_NS,
         };
@@ -323,12 +329,14 @@ impl Responder {
                 let answered = match outcome {
                     _ if record.reply.is_empty() => continue,
                     Outcome::Answer(freshness) if may_answer => {
-                        match stream.direct_get(&to_message(&record, 0), freshness, effects) {
-                            Err(_) if self.awaits_repair => {
+                        match stream.try_direct_get(&to_message(&record, 0), freshness, self.awaits_repair, effects) {
+                            Ok(Some(freshness)) => Ok(freshness),
+                            Err(cause) if !self.awaits_repair => Err(cause.refusal()),
+                            postponed => {
+                                self.awaits_load |= postponed.is_ok();
                                 rest = unanswered;
                                 break;
                             }
-                            answered => answered.map_err(|cause| cause.refusal()),
                         }
                     }
                     Outcome::Answer(_) | Outcome::Forward(_) => Err(UNAVAILABLE),

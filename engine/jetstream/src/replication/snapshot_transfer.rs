@@ -13,7 +13,6 @@ use natsfleet_streams::stream::Stream;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
-use crate::maintenance::checkpoints::Checkpoints;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::storage::background::Pending;
@@ -177,7 +176,7 @@ impl SnapshotTransfers {
         &mut self,
         raft: &mut Raft,
         replicas: &mut Replicas,
-        checkpoints: &mut Checkpoints,
+        mut start_checkpoint: impl FnMut(&mut Raft, &mut Replicas, u32),
         may_replace: impl Fn(&Raft, &Replicas, u32, u32) -> bool,
     ) {
         for (group, to) in std::mem::take(&mut self.loading) {
@@ -193,7 +192,7 @@ impl SnapshotTransfers {
                 && replicas.get(group).is_some_and(is_outdated)
                 && self.checkpointed.insert(group)
             {
-                checkpoints.start_one(raft, replicas, group);
+                start_checkpoint(raft, replicas, group);
             }
             if replicas.is_busy(group) || replicas.get(group).is_some_and(|replica| replica.stream().is_checkpointing())
             {

@@ -529,7 +529,7 @@ impl StreamWorker {
         self.snapshots.advance(
             &mut self.raft,
             &mut self.replicas,
-            &mut self.checkpoints,
+            |raft, replicas, group| self.checkpoints.start_one(raft, replicas, group),
             |raft, replicas, group, node| self.repairs.permits_snapshot(raft, replicas, group, node),
         );
     }

@@ -8,9 +8,8 @@ use crate::api::StreamContext;
 use crate::encoding::headers::{without_status, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
-use crate::retention::Halt;
 use crate::schedule::ScheduleHeaders;
-use crate::store::{BlockStorage, LastMatch, Step, Store, Unfinished};
+use crate::store::{BlockStorage, Halt, LastMatch, Step, Store, Unfinished};
 
 /// A search among fewer subjects is always short.
 const MANY_SUBJECTS: usize = 1000;

@@ -7,10 +7,9 @@ use crate::api::{StreamContext, API_LEVEL};
 use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
-use crate::retention::Halt;
 use crate::store::MESSAGE_WORK;
 use crate::store::{
-    BlockStorage, Filter, LastPerSubject, MatchCount, Message, Step, Store, TimeSearch, Unfinished, Unreadable,
+    BlockStorage, Filter, Halt, LastPerSubject, MatchCount, Message, Step, Store, TimeSearch, Unfinished, Unreadable,
 };
 
 /// Maximum subjects in a `multi_last` result.
@@ -197,7 +196,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
 
     /// Returns the first sequence at or after a time, which may not be assigned yet.
     fn seq_from(&mut self, time_ns: i64, search: &mut TimeSearch) -> Result<u64, Failure> {
-        let found = search.advance::<Failure>(self.store, time_ns, self.step)?;
+        let found = search.advance(self.store, time_ns, self.step).map_err(Failure::Halt)?;
         Ok(found.unwrap_or(self.store.totals().last_seq.saturating_add(1)))
     }
 

@@ -3,8 +3,7 @@
 use super::GetRequest;
 use crate::api::{ApiError, StoredMessage};
 use crate::encoding::times::format_time;
-use crate::retention::Halt;
-use crate::store::{BlockStorage, Filter, LastMatch, Step, Store, TimeSearch, Unfinished};
+use crate::store::{BlockStorage, Filter, Halt, LastMatch, Step, Store, TimeSearch, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// The search for the message that a request selects.
@@ -26,9 +25,8 @@ impl MessageSearch {
         if !request.last_by_subj.is_empty() {
             return Ok(self.last.advance(store, request.last_by_subj.as_bytes(), step)?);
         }
-        let from = request
-            .start_time_ns
-            .map_or(Ok(Some(request.seq)), |time_ns| self.time.advance::<Halt>(store, time_ns, step))?;
+        let from =
+            request.start_time_ns.map_or(Ok(Some(request.seq)), |time_ns| self.time.advance(store, time_ns, step))?;
         let Some(from) = from else { return Ok(None) };
         Ok(match request.next_by_subj.as_bytes() {
             [] => store.contains(from).then_some(from),

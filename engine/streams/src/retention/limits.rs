@@ -1,13 +1,13 @@
 //! Removal by count, size and age.
 
 use super::removals::Removal;
-use super::{Contents, Halt, Loading, DELETED};
+use super::{Contents, Loading, DELETED};
 use crate::api::{Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Step, Unfinished, MESSAGE_WORK};
+use crate::store::{BlockStorage, Halt, Step, Unfinished, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.

@@ -11,7 +11,6 @@ mod removals;
 use std::collections::VecDeque;
 
 pub(crate) use loading::Loading;
-pub(crate) use removals::Halt;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{StreamContext, StreamSetup};
@@ -21,7 +20,7 @@ use crate::encoding::headers::Ttl;
 use crate::encoding::pieces::Pieces;
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleIndex;
-use crate::store::{BlockStorage, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
+use crate::store::{BlockStorage, Halt, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
 use holds::Holds;
 use removals::Removal;

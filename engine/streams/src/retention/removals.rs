@@ -7,27 +7,7 @@ use super::policy::Release;
 use super::{Contents, DELETED, NO_ADVISORY};
 use crate::api::StreamContext;
 use crate::formats::Format;
-use crate::store::{BlockStorage, Filter, Step, SubjectId, Tally, Unfinished, Unreadable};
-
-/// Why an entry has stopped before its end.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Halt {
-    /// It has done one step.
-    Unfinished,
-    Unreadable(Unreadable),
-}
-
-impl From<Unfinished> for Halt {
-    fn from(_: Unfinished) -> Self {
-        Self::Unfinished
-    }
-}
-
-impl From<Unreadable> for Halt {
-    fn from(cause: Unreadable) -> Self {
-        Self::Unreadable(cause)
-    }
-}
+use crate::store::{BlockStorage, Filter, Step, SubjectId, Tally, Unfinished};
 
 /// A removal with its progress.
 #[derive(Debug)]

@@ -16,8 +16,7 @@ use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::pieces::Pieces;
 use crate::encoding::times::parse_time;
 use crate::entry::InboundMessage;
-use crate::retention::Halt;
-use crate::store::{BlockStorage, Step, Store, Unfinished, MESSAGE_WORK};
+use crate::store::{BlockStorage, Halt, Step, Store, Unfinished, MESSAGE_WORK};
 
 /// After a backward clock step of up to this size, schedules wait for the clock so that no occurrence fires twice.
 const STEP_WAIT_NS_MAX: i64 = 3 * 3600 * 1_000_000_000;

@@ -12,7 +12,7 @@ use super::files::BlockStorage;
 use super::selection::EFFORT_MIN;
 use super::subject_order::Walk;
 use super::work::{Step, Unfinished, MESSAGE_WORK};
-use super::{Filter, Store, Tally, Unreadable};
+use super::{Filter, Halt, Store, Tally};
 use crate::encoding::json::{EncodedJson, Fields};
 
 /// Finds the newest message that matches a filter subject.
@@ -80,12 +80,12 @@ pub(crate) struct TimeSearch {
 }
 
 impl TimeSearch {
-    pub(crate) fn advance<E: From<Unfinished> + From<Unreadable>>(
+    pub(crate) fn advance(
         &mut self,
         store: &mut Store<impl BlockStorage>,
         time_ns: i64,
         step: Step,
-    ) -> Result<Option<u64>, E> {
+    ) -> Result<Option<u64>, Halt> {
         let seqs = self.seqs.get_or_insert_with(|| {
             let after = store.segments.partition_point(|segment| segment.first_time_ns < time_ns);
             after.checked_sub(1).map_or(0..0, |at| store.segments[at].first..store.segments[at].end_seq())

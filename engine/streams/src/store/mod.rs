@@ -79,7 +79,7 @@ pub use rewrite::Rewrite;
 pub use seq_set::SeqSet;
 pub use state_file::{has_valid_checksum, PageFile, StateHeader};
 pub use subjects::{Subject, SubjectId};
-pub(crate) use work::MESSAGE_WORK;
+pub(crate) use work::{Halt, MESSAGE_WORK};
 pub use work::{Step, Unfinished, STEP_WORK};
 
 use cache::ReadCache;

@@ -4,6 +4,7 @@
 //! its own copy of each name, or a pointer to it, which takes several times the four bytes of an ID.
 
 use std::borrow::BorrowMut;
+use std::ops::RangeInclusive;
 
 use natsfleet_core::subjects::subject;
 
@@ -13,8 +14,9 @@ use super::subjects::SubjectId;
 use super::work::{Step, Work, SEEK_WORK, SIGNATURES_PER_UNIT};
 
 const LEAF_IDS_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// A search costs as much as looking at several names, so it follows only after this many mismatches in a row.
-const MISMATCHES_BEFORE_SEEK: u32 = if cfg!(test) { 1 } else { 8 };
+/// A search costs as much as testing many signatures, so it follows only after this many mismatches in a row. A name
+/// that is read counts as several. The number grows while searches advance by less than a leaf.
+const MISMATCHES_BEFORE_SEEK: RangeInclusive<usize> = if cfg!(test) { 4..=16 } else { 32..=512 };
 
 #[derive(Debug)]
 struct Leaf {
@@ -112,6 +114,7 @@ impl SubjectOrder {
         let prefix = literal_prefix(filter);
         let matches_rest = &filter[prefix.len()..] == b">";
         let (pattern, mut mismatches, mut target) = (Pattern::of(filter), 0, Vec::new());
+        let mut mismatches_max = *MISMATCHES_BEFORE_SEEK.start();
         std::iter::from_fn(move || {
             let Walk { next, is_done } = walk.borrow_mut();
             let position = next.get_or_insert_with(|| {
@@ -135,15 +138,21 @@ impl SubjectOrder {
                     mismatches = 0;
                     return Some(id);
                 }
-                mismatches += 1;
-                if mismatches >= MISMATCHES_BEFORE_SEEK && next_candidate(filter, name, &mut target) {
+                mismatches += SIGNATURES_PER_UNIT;
+                if mismatches >= mismatches_max && next_candidate(filter, name, &mut target) {
                     work.add(SEEK_WORK);
-                    (*position, mismatches) = (self.position_of(&target, names), 0);
+                    let found = self.position_of(&target, names);
+                    mismatches_max = match found.leaf > position.leaf + 1 {
+                        true => *MISMATCHES_BEFORE_SEEK.start(),
+                        false => (mismatches_max * 2).min(*MISMATCHES_BEFORE_SEEK.end()),
+                    };
+                    (*position, mismatches) = (found, 0);
                 } else if let Some((_, between)) = leaf.and_then(|leaf| leaf.ids[position.at..].split_last()) {
                     // The last name of a leaf is always read, which shows whether the prefix has ended.
-                    let skipped = between.iter().take_while(|&&id| !names.may_match(id, pattern)).count();
+                    let skipped =
+                        between.iter().take(mismatches_max).take_while(|&&id| !names.may_match(id, pattern)).count();
                     work.add((skipped / SIGNATURES_PER_UNIT) as u64);
-                    position.at += skipped;
+                    (position.at, mismatches) = (position.at + skipped, mismatches + skipped);
                 }
             }
             None

@@ -137,7 +137,7 @@ fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
 }
 
 impl<B: BlockStorage> Store<B> {
-    fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, crate::retention::Halt> {
+    fn seq_at(&mut self, time_ns: i64) -> Result<Option<u64>, super::Halt> {
         super::TimeSearch::default().advance(self, time_ns, super::Step::UNLIMITED)
     }
 }

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 use super::files::BlockStorage;
-use super::Store;
+use super::{Store, Unreadable};
 
 /// The work of one step, which takes up to about 10 ms.
 pub const STEP_WORK: u64 = 1 << 16;
@@ -41,6 +41,26 @@ impl Step {
 /// The job has done one step. Another call continues where it has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unfinished;
+
+/// Why an entry or a read has stopped before its end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Halt {
+    /// It has done one step.
+    Unfinished,
+    Unreadable(Unreadable),
+}
+
+impl From<Unfinished> for Halt {
+    fn from(_: Unfinished) -> Self {
+        Self::Unfinished
+    }
+}
+
+impl From<Unreadable> for Halt {
+    fn from(cause: Unreadable) -> Self {
+        Self::Unreadable(cause)
+    }
+}
 
 /// All work since the store was opened.
 #[derive(Debug, Default)]

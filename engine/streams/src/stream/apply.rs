@@ -15,9 +15,8 @@ use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
 use crate::formats::Format;
 use crate::publish::send_rejection;
-use crate::retention::Halt;
 use crate::sourcing::SourcedMessage;
-use crate::store::{BlockStorage, LastMatch, Step, MESSAGE_WORK};
+use crate::store::{BlockStorage, Halt, LastMatch, Step, MESSAGE_WORK};
 
 /// How much of an entry is applied.
 #[derive(Debug, Default)]

@@ -11,8 +11,7 @@ use super::apply::Cursor;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::Effects;
-use crate::retention::Halt;
-use crate::store::{BlockStorage, Step, StorageError, Store, Unreadable};
+use crate::store::{BlockStorage, Halt, Step, StorageError, Store, Unreadable};
 
 /// The entries that are committed but not applied. Empty unless the stream is busy or stalled.
 #[derive(Debug, Default)]

@@ -10,8 +10,7 @@ use super::Stream;
 use crate::api::{ApiError, Effects, InfoRequest, Query, QueryReply, StreamView};
 use crate::entry::InboundMessage;
 use crate::query::{DirectGet, Freshness, GetRequest, InfoDetails, MessageSearch};
-use crate::retention::Halt;
-use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
+use crate::store::{BlockStorage, Halt, Step, Unfinished, Unreadable};
 
 /// A read first gets a step divided by this, because many reads may arrive together.
 const FIRST_ATTEMPTS_PER_STEP: u64 = 8;
@@ -142,17 +141,33 @@ impl<B: BlockStorage> Stream<B> {
         freshness: Freshness,
         out: &mut Effects,
     ) -> Result<Freshness, Unreadable> {
+        self.try_direct_get(request, freshness, false, out).map(|answered| answered.unwrap_or(freshness))
+    }
+
+    /// Like [`Stream::direct_get`], but with `may_repeat` it returns `None` if the first message is being loaded. The caller
+    /// then repeats the request, so entries need not wait for the disk, and the request can wait for a repair.
+    pub fn try_direct_get(
+        &mut self,
+        request: &InboundMessage<'_>,
+        freshness: Freshness,
+        may_repeat: bool,
+        out: &mut Effects,
+    ) -> Result<Option<Freshness>, Unreadable> {
         self.stall().map_or(Ok(()), Err)?;
-        let (mut progress, step) = (DirectGet::default(), self.begin_read());
+        self.store().end_disk_wait();
+        let (mut progress, step, sent_bytes) = (DirectGet::default(), self.begin_read(), out.outgoing.len());
         match progress.advance((request, freshness), step, self.contents.store_mut(), &mut self.env.context(out)) {
-            Ok(freshness) => Ok(freshness),
+            Ok(freshness) => Ok(Some(freshness)),
             Err(Halt::Unreadable(cause)) => Err(cause),
+            Err(Halt::Unfinished) if may_repeat && self.store().awaits_disk() && out.outgoing.len() == sent_bytes => {
+                Ok(None)
+            }
             Err(Halt::Unfinished) => {
                 let [subject, reply, headers, payload] =
                     [request.subject, request.reply, request.headers, request.payload].map(<[u8]>::to_vec);
                 let get = LongGet { subject, reply, headers, payload, freshness, progress };
                 self.reads.unfinished.push_back(Read::Get(Box::new(get)));
-                Ok(freshness.of_answer(request, &self.config().name))
+                Ok(Some(freshness.of_answer(request, &self.config().name)))
             }
         }
     }

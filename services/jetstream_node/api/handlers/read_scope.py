@@ -10,8 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
-import trio
-from msgspec import Raw, Struct, json
+from msgspec import Raw, Struct
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
@@ -20,13 +19,14 @@ from services.jetstream_node.schema.stream_config import StreamConfig, StreamSou
 from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import list_sources
+from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import covers, overlap
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+from services.shared.wire.untrusted_json import decode_json
 
 _HEADER: Final = b"\r\nNatsfleet-Reader: "
 _UNKNOWN: Final = "?"
-_SUBJECTS_PER_STEP: Final = 1000
 _ALL: Final = ">"
 _FULL_WILDCARD: Final = re.compile(r"(?<![^.])>(?![^.])")
 _MQTT_COPY: Final = re.compile(r"\A\$MQTT\.r?msgs\.")
@@ -75,12 +75,8 @@ class ReadScope:
 
     async def check_subject_counts(self, counts: Raw | None) -> None:
         """Check the subjects in a page of stream info, and let other tasks run meanwhile."""
-        if counts is None or not self._sets:
-            return
-        subjects = list(json.decode(counts, type=dict[str, int]))
-        for start in range(0, len(subjects), _SUBJECTS_PER_STEP):
-            await trio.lowlevel.checkpoint()
-            self.check_stored(subjects[start : start + _SUBJECTS_PER_STEP])
+        if counts is not None and self._sets:
+            await for_each_batch(list(decode_json(bytes(memoryview(counts)), dict[str, int])), self.check_stored)
 
     def check_lookup(self, subject_filter: str) -> None:
         """Reject a filter that selects no readable subject, so that the answer does not reveal whether one exists."""

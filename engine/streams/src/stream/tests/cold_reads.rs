@@ -130,6 +130,19 @@ fn direct_gets() {
 }
 
 #[test]
+fn get_that_can_be_repeated_holds_up_no_entry() {
+    check("repeated", |Leader { stream, cache, out }| {
+        let (subject, payload) = (b"$JS.API.DIRECT.GET.S", br#"{"seq":700}"#);
+        let request = InboundMessage { subject, reply: b"r", payload, ..InboundMessage::default() };
+        while stream.try_direct_get(&request, Freshness::Current, true, out).unwrap().is_none() {
+            cache.finish_loads();
+        }
+        assert!(!stream.is_reading() && !out.outgoing.is_empty());
+        out.outgoing.clone()
+    });
+}
+
+#[test]
 fn queries() {
     for query in [r#"{"info":{}}"#, r#"{"message":{"seq":700,"next_by_subj":"a.3.*"}}"#] {
         check(query, |leader| {
