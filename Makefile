@@ -120,7 +120,7 @@ oracle: check-test-prerequisites build tools wheel ## Check the tests' expectati
 	$(BIN)/python -m tests.operations.generated_migrations --count 200
 
 faults: check-test-prerequisites build tools wheel .tools/previous/.wheel .tools/oldest/.wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or key_order or schedule or test_repair or test_catch_up"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or key_order or schedule or sync_intervals or test_repair or test_catch_up"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -o faulthandler_timeout=0 tests/cluster/mqtt/test_shared_subscriptions.py -k killed_worker
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/topology -k "lab- or test_lab"
@@ -131,6 +131,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel .tools
 	$(BIN)/python -m tests.faults.planned
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
+	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --intervals 1 --runs 10000
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --damage 1 --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --consumers 1 --ordered 1 --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --replay 1 --runs $$(($(CYCLES) * 1000))

@@ -9,6 +9,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +66,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--theirs", metavar="CMD", help="command that starts the baseline server (default: nats-server)"
     )
+    parser.add_argument("--relaxed", action="store_true", help="give natsfleet the default guarantees of nats-server")
+    parser.add_argument("--round-trip", type=float, default=0.0, metavar="MS", help="delay between a cluster's nodes")
     parser.add_argument("--ceiling", action="store_true", help="measure the generator against its own sink instead")
     return parser
 
@@ -89,10 +92,11 @@ def _prepare(options: argparse.Namespace, cases: Sequence[Case], directory: Path
     if any(case.kind == "cli" for case in cases):
         prerequisites.find_nats_cli()
     certificate = _certificate(directory) if any(case.transport == "tls" for case in cases) else None
+    launch = partial(LaunchSpec, directory=directory, certificate=certificate, round_trip_ms=options.round_trip)
     comparison = Comparison(
         generator=prerequisites.load_generator(),
-        ours=LaunchSpec(label="ours", command=ours, directory=directory, certificate=certificate),
-        theirs=LaunchSpec(label="theirs", command=theirs, directory=directory, certificate=certificate),
+        ours=launch(label="ours", command=ours, is_relaxed=options.relaxed),
+        theirs=launch(label="theirs", command=theirs),
         schedule=_build_schedule(options),
     )
     return comparison, version

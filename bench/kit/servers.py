@@ -20,6 +20,7 @@ from bench.comparison.cases import Sync, Transport
 from bench.comparison.topologies import HOST, Node, Topology, build_nodes
 from bench.kit import process_table
 from bench.kit.certificate import CertificateFiles
+from bench.kit.delay_relay import DelayRelay
 from bench.kit.prerequisites import REPOSITORY
 
 START_SECONDS_MAX = 20.0
@@ -41,6 +42,10 @@ class LaunchSpec:
     command: tuple[str, ...]
     directory: Path
     certificate: CertificateFiles | None = None
+    is_relaxed: bool = False
+    """natsfleet runs with nats-server's default guarantees, unless the case has both servers fsync."""
+    round_trip_ms: float = 0.0
+    """The delay on the routes of a cluster."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,13 +56,16 @@ class StorageSpec:
     sync: Sync
     cipher: str = ""
 
-    def config(self, name: str, transport: Transport = "tcp") -> str:
+    def config(self, name: str, transport: Transport = "tcp", *, is_relaxed: bool = False) -> str:
         """Return the `jetstream` config block for one server."""
         # nats-server refuses MQTT subscriptions beyond its default of 1,000 consumers per stream.
         limits = ", limits { default_max_consumers: -1 }" if transport == "mqtt" else ""
         interval = ", sync_interval: always" if self.sync == "always" else ""
+        reads = ""
+        if is_relaxed and not interval:
+            interval, reads = ', sync_interval: "2m"', "fleet { local_reads: true }\n"
         key = f", key: benchmark, cipher: {self.cipher}" if self.cipher else ""
-        return f'jetstream {{ store_dir: "{self.directory / name}"{interval}{key}{limits} }}\n'
+        return f'jetstream {{ store_dir: "{self.directory / name}"{interval}{key}{limits} }}\n{reads}'
 
 
 class Server:
@@ -77,14 +85,26 @@ class Server:
         self._launch = launch
         self._name = f"{launch.label}-{node.number}" if node else launch.label
         self._log = launch.directory / f"{self._name}.log"
+        self._relay: DelayRelay | None = None
         extra_flags = (
             *self._flags(transport),
             *self._config_flags(transport, config + (node.config if node else ""), storage),
-            *(node.flags if node else ()),
+            *self._delay_routes(node.flags if node else ()),
         )
         self._port = port
         self._arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
         self.start()
+
+    def _delay_routes(self, flags: Sequence[str]) -> Sequence[str]:
+        """Give the node's route port to a relay if the routes have a delay, and return the flags for that."""
+        if not self._launch.round_trip_ms or "--cluster" not in flags:
+            return flags
+        at, target = flags.index("--cluster") + 1, free_port()
+        prefix, _, port = flags[at].rpartition(":")
+        self._relay = DelayRelay(
+            self._launch.directory, port=int(port), target=target, round_trip_ms=self._launch.round_trip_ms
+        )
+        return (*flags[:at], f"{prefix}:{target}", *flags[at + 1 :], "--cluster_advertise", f"{HOST}:{port}")
 
     def start(self, seconds_max: float = START_SECONDS_MAX) -> None:
         """Start the process, or start it again with the same ports and store after it has ended."""
@@ -142,6 +162,8 @@ class Server:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
+        if self._relay:
+            self._relay.stop()
 
     def kill(self) -> None:
         """Send SIGKILL to all processes, and wait until they have released their ports and files."""
@@ -175,7 +197,7 @@ class Server:
 
     def _config_flags(self, transport: Transport, text: str, storage: StorageSpec | None) -> Sequence[str]:
         if storage:
-            text += storage.config(self._name, transport)
+            text += storage.config(self._name, transport, is_relaxed=self._launch.is_relaxed)
         if transport == "ws":
             text += f'websocket {{ host: "{HOST}", port: {self.load_port}, no_tls: true }}\n'
         if transport == "mqtt":

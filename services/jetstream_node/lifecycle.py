@@ -38,7 +38,14 @@ from services.shared.engine.messages import (
     SOLE_REQUEST_TAG,
     Subscription,
 )
-from services.shared.engine.operations import META, BatchLimits, SetBatchLimits, SetCatchUpLimit, SetMemoryLimits
+from services.shared.engine.operations import (
+    META,
+    BatchLimits,
+    SetBatchLimits,
+    SetCatchUpLimit,
+    SetGuarantees,
+    SetMemoryLimits,
+)
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
@@ -220,6 +227,7 @@ class JetStreamNode:
         batch_limits = core.settings.options.limits.batch
         core.store.operate_nowait(SetBatchLimits(msgspec.convert(batch_limits, BatchLimits, from_attributes=True)))
         core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
+        core.store.operate_nowait(SetGuarantees(core.settings.allows_sync_intervals, core.settings.reads_locally))
 
     async def transfer_leadership(self) -> None:
         """Transfer leadership of every replicated group that this node leads, if another node is online."""

@@ -66,7 +66,7 @@ class LocalStreams:
             seed=1,
             payload_bytes_max=1 << 20,
         )
-        placement = operations.Placement([self._worker.peer_id], [1])
+        placement = operations.Placement([self._worker.peer_id], [1], has_first_leader=False)
         self._request(
             partial(self._worker.operate, operations.OpenStream(setup, encode_engine_config(config), placement))
         )

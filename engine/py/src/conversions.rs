@@ -557,6 +557,7 @@ impl FromPy for operations::Operation {
         "MetaStored" => fields!(value, Self::MetaStored { index, state }),
         "SetMetaId" => fields!(value, Self::SetMetaId { meta_id }),
         "SetFormat" => fields!(value, Self::SetFormat { version }),
+        "SetGuarantees" => fields!(value, Self::SetGuarantees { allows_sync_intervals, reads_locally }),
         "SetKeys" => fields!(value, Self::SetKeys { keys }),
         "SetLimits" => fields!(value, Self::SetLimits { account, limits }),
         "SetBatchLimits" => fields!(value, Self::SetBatchLimits { limits }),
@@ -599,7 +600,7 @@ impl ToPy for operations::OperationReply {
     } }
 }
 impl FromPy for operations::Placement {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { initial_voters, nodes })) }
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> { Ok(fields!(value, Self { initial_voters, nodes, has_first_leader })) }
 }
 impl ToPy for operations::RaftStatus {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {

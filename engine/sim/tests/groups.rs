@@ -3,7 +3,7 @@
 mod all_cores;
 
 use all_cores::sum_over;
-use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
+use natsfleet_sim::raft::{simulate, simulate_operator, simulate_sync_intervals, Outcome, SimConfig};
 
 /// Regression seeds and cluster sizes, for 5,000 steps without real streams.
 const PINNED: [(u64, u32); 17] = [
@@ -125,4 +125,13 @@ fn operator_actions_lose_only_reported_tails() {
         sum.add(simulate_operator(seed).unwrap_or_else(|failure| panic!("{failure}")));
     }
     assert!(sum.recoveries > 0 && sum.lost_tails > 0 && sum.diverged > 0, "{sum:?}");
+}
+
+#[test]
+fn sync_intervals_lose_only_reported_tails() {
+    let mut sum = Outcome::default();
+    for seed in 0..60 {
+        sum.add(simulate_sync_intervals(seed).unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    assert!(sum.recoveries > 0 && sum.lost_tails > 0, "{sum:?}");
 }

@@ -83,6 +83,17 @@ impl EntryBuilder {
         self
     }
 
+    /// Replaces the timestamp.
+    #[inline]
+    pub fn set_time(&mut self, now_ns: i64) {
+        self.bytes.get_mut(1..HEADER_BYTES).into_iter().for_each(|time| time.copy_from_slice(&now_ns.to_le_bytes()));
+    }
+
+    /// Returns the entry as encoded so far.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Makes room for an entry of this total size.
     pub fn reserve(&mut self, total: usize) {
         self.bytes.reserve(total.saturating_sub(self.bytes.len()));
@@ -164,7 +175,7 @@ pub fn is_supported(data: &[u8]) -> bool {
 }
 
 /// The records of an entry, in order.
-pub(crate) struct Records<'a>(Reader<'a>);
+pub(crate) struct Records<'a>(pub(crate) Reader<'a>);
 
 impl Records<'_> {
     /// Skips records of this total size.

@@ -16,12 +16,14 @@ pub enum Format {
     V5 = 5,
     /// A full `discard: new` stream accepts a delete or purge marker that makes room, and a position can have parts.
     V7 = 7,
+    /// Adds sync intervals and watchers that start early. A lowered `max_msgs_per_subject` removes messages in sequence.
+    V8 = 8,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V7;
-    const ALL: [Self; 4] = [Self::V1, Self::V2, Self::V5, Self::V7];
+    pub const NEWEST: Self = Self::V8;
+    const ALL: [Self; 5] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
@@ -39,6 +41,9 @@ pub const PAYLOAD_FILES_FORMAT: u8 = 4;
 
 /// The first stored format whose checkpoints may have page files. Entries and checkpoints keep their version.
 pub const PAGE_FILES_FORMAT: u8 = 6;
+
+/// The first stored format whose WAL may have the gaps that overlapping writes leave.
+pub const OVERLAPPING_WRITES_FORMAT: u8 = 8;
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment (ADR-0053).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,7 +119,7 @@ mod tests {
 
     #[test]
     fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5, 5, 7]);
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8].map(|version| Format::for_store(version) as u8), [1, 2, 2, 2, 5, 5, 7, 8]);
     }
 
     #[test]

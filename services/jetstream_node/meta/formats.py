@@ -7,7 +7,7 @@ from typing import Final
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.metadata_keys import ORDER_KEY
+from services.jetstream_node.schema.metadata_keys import ORDER_KEY, SYNC_INTERVAL_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -28,6 +28,8 @@ def check_stream_format(machine: MetaStateMachine, config: StreamConfig) -> None
     """Raise ApiError if the configuration uses a feature that the finalized format cannot store."""
     if config.allow_msg_schedules:
         require_format(machine, 2, "message schedules")
+    if SYNC_INTERVAL_KEY in config.metadata:
+        require_format(machine, 8, "a stream's sync interval")
     if any(origin is not None and origin.consumer.name for origin in (config.mirror, *config.sources)):
         require_format(machine, 2, "sourcing from an existing consumer")
 

@@ -19,9 +19,11 @@ from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
+from services.shared.wire.go_json.fields import OmitDefault
 
+FIRST_LEADER_FORMAT: Final = 8
 FIRST_GROUP: Final = 1
-VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7)
+VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 
@@ -53,6 +55,8 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     origin: MoveOrigin | None = None
     version: int = 0
     restorer: int = field(default=0, name="filling")
+    has_first_leader: OmitDefault[bool] = False
+    """The group has started without an election. The key is absent before format 8."""
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -189,6 +193,8 @@ class MetaStateMachine:
         if (entry.account, entry.config.name) in self.assignments:
             return None
         assignment = StreamAssignment(**asdict(entry), group=self._next_group, version=index)
+        if self.store_format >= FIRST_LEADER_FORMAT and len(entry.peers) > 1:
+            assignment = replace(assignment, has_first_leader=True)
         self._next_group += 1
         return self._put(None, assignment)
 

@@ -10,9 +10,9 @@ import trio
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.shared.engine import queries
 from services.shared.engine.messages import DIRECT_GET, KIND_BITS, Subscription

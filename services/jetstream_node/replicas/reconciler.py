@@ -19,9 +19,9 @@ from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.staging import encode_engine_config, is_engine_config
-from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.shared.engine import commands, queries
 from services.shared.engine.operations import (
     Assign,

@@ -9,11 +9,13 @@ from services.shared.wire.quote import quote
 
 STAGED_KEY: Final = "natsfleet.migrating"
 STALE_READS_KEY: Final = "natsfleet.stale_reads"
+READS_KEY: Final = "natsfleet.reads"
+SYNC_INTERVAL_KEY: Final = "natsfleet.sync_interval"
 TARGET_KEY: Final = "natsfleet.dead_letter.stream"
 CAUSES_KEY: Final = "natsfleet.dead_letter.on"
 ORDER_KEY: Final = "natsfleet.order.key"
 
-STREAM_KEYS: Final = (STALE_READS_KEY, STAGED_KEY)
+STREAM_KEYS: Final = (SYNC_INTERVAL_KEY, READS_KEY, STALE_READS_KEY, STAGED_KEY)
 CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY, ORDER_KEY)
 
 

@@ -202,7 +202,7 @@ class WorkerClient:
             payload_bytes_max=self._payload_bytes_max,
         )
         voters = [operations.PeerId(*voter) for voter in assignment.initial_voters]
-        placement = operations.Placement(voters, assignment.hosts)
+        placement = operations.Placement(voters, assignment.hosts, assignment.has_first_leader)
         await self.operate(operations.OpenStream(setup, encode_engine_config(assignment.config), placement))
 
     async def execute(self, group: int, command: Command[T]) -> T:

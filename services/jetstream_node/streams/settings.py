@@ -19,6 +19,8 @@ class NodeSettings:
         self._default_memory_bytes = memory_bytes
         self._default_file_bytes = file_bytes
         self.auto_finalize: Final = options.fleet.auto_finalize
+        self.allows_sync_intervals: Final = options.fleet.stream_sync_intervals
+        self.reads_locally: Final = options.fleet.local_reads
         self.name: Final = name
         self.directory: Final = directory
         self.domain: Final = options.jetstream.domain

@@ -17,11 +17,11 @@ from services.jetstream_node.schema.config import (
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
 from services.jetstream_node.schema.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
 from services.jetstream_node.schema.stream_config import StreamConfig, SubjectTransformConfig
+from services.jetstream_node.streams.guarantees import check_guarantees
 from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.source_validation import check_mirror_update, check_sources, resolve_origins
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.stale_reads import check_stale_reads
 from services.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
@@ -66,7 +66,7 @@ def normalize_config(
     config = _normalize_markers(config, pedantic=pedantic)
     config = _normalize_schedules(config, pedantic=pedantic)
     config = _normalize_persist_mode(config)
-    check_stale_reads(config)
+    check_guarantees(config)
     check_sources(config)
     if account is not None:
         config = resolve_origins(config, account.streams, pedantic=pedantic)

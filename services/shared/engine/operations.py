@@ -140,6 +140,8 @@ class Placement(Struct, frozen=True):
     """The voters at group creation, as `peer_id` returned them on each node."""
     nodes: Sequence[int]
     """Node IDs of the current members."""
+    has_first_leader: bool
+    """The initial voters start with a leader, without an election."""
 
 
 class OpenStream(Operation[None], frozen=True):
@@ -286,6 +288,13 @@ class SetFormat(Operation[None], frozen=True):
     """Sets the stored format, which decides how leaders propose entries and whether the WAL may write payload files."""
 
     version: int
+
+
+class SetGuarantees(Operation[None], frozen=True):
+    """Sets whether streams may have a sync interval, and whether gets are answered locally unless a stream chooses."""
+
+    allows_sync_intervals: bool
+    reads_locally: bool
 
 
 class DataKey(Struct, frozen=True):

@@ -19,7 +19,7 @@ async def test_a_create_or_update_cannot_add_an_unknown_key(server):
     async with jetstream_client(server) as js:
         await js.create_stream("S", metadata={"natsfleet.stale_reads": "deny", "natsfleet": "a", "my.natsfleet.b": "c"})
         for key, advice in [
-            ("natsfleet.stale_read", "the known keys are natsfleet.stale_reads and natsfleet.migrating"),
+            ("natsfleet.stale_read", "natsfleet.reads, natsfleet.stale_reads and natsfleet.migrating"),
             ("Natsfleet.stale_reads", "the known keys are"),
             (" natsfleet.stale_reads", "the known keys are"),
             ("natsfleet.dead_letter.stream", "set it on a consumer"),

@@ -23,7 +23,7 @@ use crate::exchange::Exchange;
 use natsfleet_driver::sys::lock;
 
 /// How long a read waits for the entries that were proposed before it, such as the client's own publishes and acks.
-/// A message get that Raft has not confirmed by then goes to the control plane.
+/// It then goes to the control plane, so that the account's later reads go on.
 const BARRIER_NS: u64 = 50_000_000;
 /// An account's reads wait after this much output, until less than that is on its way to the router.
 const OUTPUT_BYTES: usize = 128 << 10;
@@ -46,7 +46,7 @@ struct WaitingRead {
     record: Box<[u8]>,
     /// Info is counted and has its own limit.
     is_info: bool,
-    /// The last entry of the stream's group when the read arrived.
+    /// The last entry that preceded the read and that it must see.
     barrier: u64,
     /// A message get is answered only after Raft has confirmed this. The default ticket is always confirmed.
     ticket: ReadTicket,
@@ -121,6 +121,9 @@ impl ApiReads {
                 ReadOutcome::Rejected(request).push(ctx.replicas.outgoing_mut(), account);
                 continue;
             }
+            if read.sees_acks(&ctx) {
+                ctx.replicas.end_delay(read.grant.group);
+            }
             let mut record = Vec::with_capacity(request.bytes());
             request.push(&mut record);
             queue.infos += usize::from(is_info);
@@ -163,10 +166,13 @@ impl ApiReads {
         for waiting in queue.reads.iter_mut().rev().take_while(|waiting| waiting.barrier == u64::MAX) {
             let request = records(&waiting.record).next();
             let read = request.and_then(|request| GrantedRead::find(&self.grants, ctx, account, request));
-            let group = read.map(|read| read.grant.group);
-            waiting.barrier = group.and_then(|group| ctx.raft.status(group, now_ns)).map_or(0, |status| status.last);
+            let group = read.as_ref().map(|read| read.grant.group);
+            let awaited =
+                read.and_then(|read| Some(read.awaited_index(ctx)?.min(ctx.raft.status(group?, now_ns)?.last)));
+            waiting.barrier = awaited.unwrap_or(0);
             if !waiting.is_info {
-                waiting.ticket = group.and_then(|group| ctx.raft.request_read(group)).unwrap_or_default();
+                waiting.ticket =
+                    group.and_then(|group| ctx.replicas.request_read(ctx.raft, group, &[])).unwrap_or_default();
             }
         }
     }
@@ -185,11 +191,14 @@ impl ApiReads {
             let status = read.as_ref().and_then(|read| ctx.raft.status(read.grant.group, now_ns));
             let is_confirmed = waiting.ticket == ReadTicket::default()
                 || read.as_ref().is_none_or(|read| waiting.ticket <= ctx.raft.poll_reads(read.grant.group, now_ns));
-            let is_behind = status.as_ref().is_some_and(|status| status.commit < waiting.barrier);
+            let is_behind = status.as_ref().is_some_and(|status| {
+                status.applied < waiting.barrier
+                    && !read.as_ref().is_some_and(|read| ctx.replicas.is_paused(read.grant.group))
+            });
             if (is_behind || !is_confirmed) && now_ns < waiting.deadline_ns {
                 break Some(waiting.deadline_ns);
             }
-            let read = read.filter(|_| is_confirmed);
+            let read = read.filter(|_| is_confirmed && !is_behind);
             match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref(), wall_ns)) {
                 Some(bytes) => {
                     *output += bytes;

@@ -4,10 +4,12 @@ use natsfleet_core::role_link::api_subject::{ApiSubject, ApiTarget};
 use natsfleet_core::role_link::stream_input::Record;
 use natsfleet_core::role_link::stream_output::MessageWriter;
 use natsfleet_driver::steps::Activity;
+use natsfleet_streams::api::Retention;
 use natsfleet_streams::raft::RaftStatus;
-use natsfleet_streams::stream::{AuditEncoder, AuditedRequest, ReplicaList, AUDIT_SUBJECT};
+use natsfleet_streams::stream::{AuditEncoder, AuditedRequest, Dependency, ReplicaList, AUDIT_SUBJECT};
 
 use super::grants::{Grants, StreamGrant};
+use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::storage::wal::Raft;
@@ -43,6 +45,31 @@ impl<'a> GrantedRead<'a> {
             && ctx.raft.term(grant.group) == grant.term
             && !ctx.transfers.is_transferring(grant.group);
         (has_template && leads).then_some(Self { target, grant, request })
+    }
+
+    fn is_about_watcher(&self, replica: &Replica) -> bool {
+        let ApiTarget::ConsumerInfo(name) = self.target else { return false };
+        std::str::from_utf8(name).is_ok_and(|name| replica.stream().is_watcher(name))
+    }
+
+    /// Returns whether acks can change the answer.
+    pub fn sees_acks(&self, ctx: &ReadContext<'_>) -> bool {
+        ctx.replicas.get(self.grant.group).is_some_and(|replica| match self.target {
+            ApiTarget::ConsumerInfo(_) => !self.is_about_watcher(replica),
+            _ => replica.stream().config().retention != Retention::Limits,
+        })
+    }
+
+    /// Returns the last entry that the answer must include. `u64::MAX` stands for all that are proposed.
+    pub fn awaited_index(&self, ctx: &ReadContext<'_>) -> Option<u64> {
+        ctx.raft.unapplied(self.grant.group).next()?;
+        let replica = ctx.replicas.get(self.grant.group)?;
+        let dependency = match self.target {
+            ApiTarget::MessageGet => replica.stream().dependency_of_get(self.request.payload),
+            _ if self.is_about_watcher(replica) => Dependency::Unconfirmed,
+            _ => return Some(u64::MAX),
+        };
+        replica.awaited_index(ctx.raft, &dependency)
     }
 
     /// Returns whether the read appears in API statistics and audit advisories.

@@ -114,6 +114,11 @@ pub enum Operation {
     SetFormat {
         version: u8,
     },
+    /// Sets whether streams may have a sync interval, and whether gets are answered locally unless a stream chooses.
+    SetGuarantees {
+        allows_sync_intervals: bool,
+        reads_locally: bool,
+    },
     /// Replaces the data keys. Files are rewritten with the last one, and the incident `reencrypted` reports the end.
     SetKeys {
         keys: Vec<DataKey>,
@@ -238,6 +243,8 @@ pub struct Placement {
     pub initial_voters: Vec<PeerId>,
     /// Node IDs of the current members.
     pub nodes: Vec<u32>,
+    /// The initial voters start with a leader, without an election.
+    pub has_first_leader: bool,
 }
 
 /// Byte limits by storage type. A limit that is absent means unlimited.

@@ -161,7 +161,7 @@ impl DirectGets {
         if let Some(&account) = self.forwarded.get(&group).filter(|_| !replicas.contains(group)) {
             return forward(replicas, (account, group), records);
         }
-        let ticket = raft.request_read(group);
+        let ticket = replicas.request_read(raft, group, records);
         if ticket.is_none() && !self.queues.contains_key(&group) {
             self.responder.awaits_repair = true;
             records = self.responder.respond(replicas, group, records, Outcome::Answer(Freshness::Current));

@@ -9,6 +9,7 @@ pub(crate) mod led_usage;
 pub(crate) mod memory_budget;
 pub(crate) mod proposer;
 pub(crate) mod quotas;
+pub(crate) mod read_barriers;
 pub(crate) mod replica;
 mod responses;
 pub(crate) mod table;

@@ -24,6 +24,8 @@ const UNCOMMITTED_BYTES_MIN: usize = 6 << 20;
 const PAUSED_BYTES_MAX: usize = 2 << 20;
 /// Interval at which the consumer records of a rejected entry are proposed again.
 const RETRY_NS: u64 = 50_000_000;
+/// The acks that nobody waits for join their stream's next entry. Without one, those of all streams share a write after this time.
+const DELAY_NS: u64 = 100_000_000;
 
 /// Tracks the entries that are complete but not yet in the log.
 pub(crate) struct Proposer {
@@ -32,6 +34,7 @@ pub(crate) struct Proposer {
     /// Streams whose open entry holds the consumer records of a rejected one, and when they are proposed again.
     rejected: BTreeSet<u32>,
     retry_due_ns: u64,
+    delayed_due_ns: Option<u64>,
     uncommitted_bytes_max: usize,
     /// The format at which the cluster was finalized.
     format: Format,
@@ -46,6 +49,7 @@ impl Proposer {
             backlogged: BTreeSet::new(),
             rejected: BTreeSet::new(),
             retry_due_ns: 0,
+            delayed_due_ns: None,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             format: Format::V1,
             exchange,
@@ -77,14 +81,25 @@ impl Proposer {
     }
 
     /// Returns when `propose_all` must run again if no input arrives.
-    pub(crate) fn due_ns(&self) -> Option<u64> {
-        (!self.rejected.is_empty()).then_some(self.retry_due_ns)
+    pub(crate) fn due_ns(&mut self, replicas: &Replicas) -> Option<u64> {
+        self.schedule_delayed(replicas);
+        (!self.rejected.is_empty()).then_some(self.retry_due_ns).into_iter().chain(self.delayed_due_ns).min()
+    }
+
+    fn schedule_delayed(&mut self, replicas: &Replicas) {
+        if replicas.has_delayed() {
+            self.delayed_due_ns.get_or_insert_with(|| self.clock.elapsed_ns() + DELAY_NS);
+        }
     }
 
     /// Proposes the pending entries of all streams and applies those that bypass the WAL.
     pub(crate) fn propose_all(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
         let mut groups = replicas.take_to_propose();
-        if self.due_ns().is_some_and(|due_ns| due_ns <= self.clock.elapsed_ns()) {
+        self.schedule_delayed(replicas);
+        if self.delayed_due_ns.take_if(|due_ns| *due_ns <= self.clock.elapsed_ns()).is_some() {
+            groups.append(&mut replicas.take_delayed());
+        }
+        if !self.rejected.is_empty() && self.retry_due_ns <= self.clock.elapsed_ns() {
             self.retry_due_ns = self.clock.elapsed_ns() + RETRY_NS;
             groups.append(&mut self.rejected);
         }
@@ -135,7 +150,9 @@ impl Proposer {
 
     fn append(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, entry: Vec<u8>) {
         let (data, now_ns) = (Arc::new(entry), self.clock.elapsed_ns());
-        let rejected = match raft.propose(group, Arc::clone(&data), now_ns) {
+        let replica = replicas.get(group).filter(|_| self.format >= Format::V8);
+        let sync_interval_ns = replica.map_or(0, |replica| replica.stream().sync_interval_ns(&data));
+        let rejected = match raft.propose_with_interval(group, Arc::clone(&data), sync_interval_ns, now_ns) {
             Ok(_) => return,
             Err(rejected) => rejected,
         };

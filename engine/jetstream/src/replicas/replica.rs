@@ -2,14 +2,21 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use natsfleet_core::role_link::stream_input::{records, Record};
 use natsfleet_streams::entry::EntryBuilder;
 use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::StorageError;
-use natsfleet_streams::stream::{Effects, Stream};
+use natsfleet_streams::stream::{Dependency, Effects, Stream};
 
 use crate::storage::block_files::StreamFiles;
 use crate::storage::disposal::drop_later;
+use crate::storage::wal::Raft;
 use natsfleet_streams::api::Command;
+
+/// The tokens of `$JS.API.DIRECT.GET.STREAM`, which the wanted subject may follow.
+const DIRECT_GET_TOKENS: usize = 5;
+/// For more gets than this, one question to the leader costs less than searching the log for each.
+const EXAMINED_GETS_MAX: usize = 16;
 
 /// An open stream and its pending log entries.
 pub(crate) struct Replica {
@@ -101,6 +108,7 @@ impl Replica {
             return BTreeSet::new();
         }
         self.entry = None;
+        self.stream.forget_early();
         self.take_unproposed().commands
     }
 
@@ -117,9 +125,45 @@ impl Replica {
         self.delivered_bytes * usize::from(self.stream.has_ready_consumers())
     }
 
-    pub(super) fn submit_command(&mut self, command: Command, request_id: u64, now_ns: i64, effects: &mut Effects) {
+    pub(super) fn submit_command(
+        &mut self,
+        raft: &Raft,
+        command: Command,
+        request_id: u64,
+        now_ns: i64,
+        effects: &mut Effects,
+    ) {
+        let may_be_early = self.pending_commands.is_empty()
+            && !self.is_in_memory()
+            && raft.fault().is_none()
+            && self.awaited_index(raft, &Dependency::Unconfirmed).is_none();
+        if may_be_early && self.stream.submit_early(&command, request_id, now_ns, effects) {
+            return;
+        }
         self.stream.submit_command(command, request_id, now_ns, effects);
         self.pending_commands.insert(request_id);
+    }
+
+    /// Returns the last entry that a read must wait for. One that is not in the log yet counts as `u64::MAX`.
+    pub(crate) fn awaited_index(&self, raft: &Raft, dependency: &Dependency) -> Option<u64> {
+        let unproposed = self.entry.iter().map(EntryBuilder::as_bytes).chain(self.queued.iter().map(Vec::as_slice));
+        let logged = raft.unapplied(self.stream.setup().group).map(|entry| (entry.index, entry.data));
+        self.stream.find_awaited(dependency, unproposed.map(|data| (u64::MAX, data)).chain(logged))
+    }
+
+    /// Returns whether this is a follower whose log may hold a newer answer to one of these direct gets. It learns of a
+    /// commit later than the publisher does, which would otherwise seldom read its own write.
+    pub(super) fn has_newer_answer(&self, raft: &Raft, direct_gets: &[u8]) -> bool {
+        let is_affected = |get: Record<'_>| {
+            let dependency =
+                match get.subject.splitn(DIRECT_GET_TOKENS + 1, |&byte| byte == b'.').nth(DIRECT_GET_TOKENS) {
+                    Some(subject) => self.stream.dependency_of_lookup(0, String::from_utf8_lossy(subject).into()),
+                    None => self.stream.dependency_of_get(get.payload),
+                };
+            self.awaited_index(raft, &dependency).is_some()
+        };
+        let is_behind = !self.is_leader && raft.unapplied(self.stream.setup().group).next().is_some();
+        is_behind && records(direct_gets).enumerate().any(|(at, get)| at >= EXAMINED_GETS_MAX || is_affected(get))
     }
 
     pub(super) fn on_responded(&mut self, request_id: u64) {
@@ -131,9 +175,12 @@ impl Replica {
     }
 
     /// Returns the entry under construction, calling `start` if there is none.
-    pub(super) fn open_entry(&mut self, start: impl FnOnce() -> EntryBuilder) -> &mut EntryBuilder {
+    pub(super) fn open_entry(&mut self, now_ns: i64, start: impl FnOnce() -> EntryBuilder) -> &mut EntryBuilder {
         // An entry that goes on is likely to grow as the previous one did, and would be copied at each doubling.
-        self.entry.iter_mut().for_each(|entry| entry.reserve(self.sealed_bytes));
+        if let Some(entry) = &mut self.entry {
+            entry.reserve(self.sealed_bytes);
+            entry.set_time(now_ns);
+        }
         self.entry.get_or_insert_with(start)
     }
 

@@ -15,6 +15,7 @@ use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, Stalls, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::formats::Format;
+use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{
@@ -42,6 +43,8 @@ use crate::storage::wal::Raft;
 /// Target entry size. Further batches start a new entry, because growing a large one would copy it.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
+/// An entry that nobody waits for is proposed when it has this size.
+const DELAYED_BYTES_MAX: usize = 48 << 10;
 /// The work that the streams of one iteration share when they apply entries. It is less than a step, because a replicated
 /// publish to another stream takes about six iterations.
 const APPLY_WORK: u64 = STEP_WORK / 4;
@@ -86,6 +89,8 @@ pub(crate) struct Replicas {
     isolated: BTreeSet<u32>,
     /// Streams with an entry to propose.
     to_propose: BTreeSet<u32>,
+    /// Streams that may have an entry with only acks and deliveries, which nobody waits for.
+    delayed: BTreeSet<u32>,
     /// Streams that are in the middle of a long entry or read.
     busy: BTreeMap<u32, OpenQueries>,
     /// Streams that take no entries until another thread has written their files.
@@ -94,6 +99,8 @@ pub(crate) struct Replicas {
     damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
     repairing: BTreeSet<u32>,
+    /// The node's default for streams that do not choose how gets are answered.
+    reads_locally: bool,
     advisory_ids: Rng,
     /// The wall clock at the start of this iteration.
     now_ns: i64,
@@ -131,10 +138,12 @@ impl Replicas {
             touched: BTreeSet::new(),
             isolated: BTreeSet::new(),
             to_propose: BTreeSet::new(),
+            delayed: BTreeSet::new(),
             busy: BTreeMap::new(),
             held: BTreeSet::new(),
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
+            reads_locally: false,
             advisory_ids: Rng::new(clock.wall_ns() as u64),
             now_ns: clock.wall_ns(),
             clock_offset_ns: clock.wall_ns(),
@@ -215,6 +224,21 @@ impl Replicas {
         self.batch_quota.limits = limits;
     }
 
+    pub(crate) fn set_local_reads(&mut self, by_default: bool) {
+        self.reads_locally = by_default;
+    }
+
+    /// Registers a message get, or these direct gets. Returns `None` if this replica can answer at once.
+    pub(crate) fn request_read(&self, raft: &mut Raft, group: u32, direct_gets: &[u8]) -> Option<ReadTicket> {
+        let is_local = self.get(group).is_some_and(|replica| {
+            replica.stream().reads_locally(self.reads_locally) && !replica.has_newer_answer(raft, direct_gets)
+        });
+        match is_local && raft.is_readable(group) {
+            true => None,
+            false => raft.request_read(group),
+        }
+    }
+
     pub(crate) fn damaged(&self) -> &BTreeSet<u32> {
         &self.damaged
     }
@@ -249,6 +273,19 @@ impl Replicas {
         std::mem::take(&mut self.to_propose)
     }
 
+    pub(super) fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    pub(super) fn take_delayed(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.delayed)
+    }
+
+    /// Has a stream's delayed entry proposed in this iteration, because a read needs it.
+    pub(crate) fn end_delay(&mut self, group: u32) {
+        self.to_propose.extend(self.delayed.take(&group));
+    }
+
     /// Leaves a stream's open entry to the caller, unless more is added. Returns false if there is none.
     pub(super) fn postpone_proposal(&mut self, group: u32) -> bool {
         self.to_propose.remove(&group)
@@ -271,8 +308,15 @@ impl Replicas {
         self.touched.insert(group);
         if let Some(replica) = self.by_group.get_mut(&group) {
             if !self.effects.propose.is_empty() {
-                replica.open_entry(|| EntryBuilder::new(self.now_ns)).push_records(&self.effects.propose);
-                self.to_propose.insert(group);
+                let can_delay = !replica.is_in_memory() && replica.stream().can_delay(&self.effects.propose);
+                let entry = replica.open_entry(self.now_ns, || EntryBuilder::new(self.now_ns));
+                entry.push_records(&self.effects.propose);
+                match can_delay && entry.len() < DELAYED_BYTES_MAX {
+                    true => self.delayed.insert(group),
+                    false => self.to_propose.insert(group),
+                };
+            } else if !replica.stream().can_delay(&[]) {
+                self.to_propose.extend(self.delayed.take(&group));
             }
             let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
             self.batch_quota.record(group, replica.stream().open_batches());
@@ -330,7 +374,7 @@ impl Replicas {
         self.to_propose.insert(group);
         let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
         let prepared = (format >= Format::V2).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
-        let entry = replica.open_entry(|| self.buffer_pool.new_entry(batch.len(), self.now_ns));
+        let entry = replica.open_entry(self.now_ns, || self.buffer_pool.new_entry(batch.len(), self.now_ns));
         entry.push_records(&prepared.unwrap_or_default());
         entry.push_publishes(batch);
         entry.len() > ENTRY_BYTES_MAX
@@ -464,12 +508,12 @@ impl Replicas {
     }
 
     /// Proposes a command to a stream that this node leads. The response is sent on commit.
-    pub(crate) fn command(&mut self, group: u32, command: Command, request_id: u64) {
+    pub(crate) fn command(&mut self, raft: &Raft, group: u32, command: Command, request_id: u64) {
         let Some(replica) = self.by_group.get_mut(&group) else { return self.events.respond_not_found(request_id) };
         if !replica.is_leader() {
             return self.events.respond(request_id, Err(unavailable()));
         }
-        replica.submit_command(command, request_id, self.now_ns, &mut self.effects);
+        replica.submit_command(raft, command, request_id, self.now_ns, &mut self.effects);
         self.process_effects(group);
     }
 

@@ -31,7 +31,7 @@ use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
 pub(super) use self::payloads::read_payloads;
 use self::payloads::Payloads;
-use self::thread::WalThread;
+use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
 use super::file_system::{has_holes, overwrite_in_place};
@@ -94,7 +94,9 @@ pub struct WalDir {
     queued: Vec<Operation>,
     /// Syncs are queued too.
     is_deferring: bool,
-    thread: Option<WalThread>,
+    /// The last write zero-fills the space after it, so no other one may run beside it.
+    is_filling: bool,
+    thread: Option<WalThreads>,
     offload: OffloadPolicy,
     average_write_bytes: usize,
     /// Space for when the disk is full.
@@ -154,6 +156,7 @@ impl WalDir {
             output: None,
             queued: Vec::new(),
             is_deferring: false,
+            is_filling: false,
             thread: None,
             offload: OffloadPolicy::default(),
             average_write_bytes: 0,
@@ -170,17 +173,17 @@ impl WalDir {
     }
 
     /// Lets writes run on another thread, which calls `on_done` after each.
-    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + 'static) -> io::Result<()> {
-        self.thread = Some(WalThread::start(on_done)?);
+    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + Sync + 'static) -> io::Result<()> {
+        self.thread = Some(WalThreads::start(on_done)?);
         Ok(())
     }
 
-    /// Waits up to `timeout` for the background write. Returns false if it is still running.
+    /// Waits up to `timeout` for the oldest background write. Returns false if it is still running.
     pub(crate) fn wait_for_write(&mut self, timeout: Duration) -> bool {
         self.thread.as_mut().is_none_or(|thread| thread.wait(timeout))
     }
 
-    /// Returns for how long the background write has been running.
+    /// Returns for how long the oldest background write has been running.
     pub(crate) fn writing_for(&self) -> Option<Duration> {
         self.thread.as_ref()?.running_for()
     }
@@ -352,6 +355,7 @@ impl WalDir {
         let is_direct = opened.is_direct;
         if let Some((_, output)) = self.output.as_mut().filter(|(active, _)| *active == segment && is_direct) {
             self.queued.push(output.write(offset, parts)?);
+            self.is_filling |= !zeros.is_empty();
             self.queued.extend((!zeros.is_empty()).then(|| output.zero_fill(zeros)));
             return Ok(());
         }
@@ -465,8 +469,17 @@ impl WalFiles for WalDir {
     }
 
     fn defer(&mut self, bytes: usize) -> bool {
-        self.is_deferring = self.thread.is_some() && self.offload.offloads(bytes, Instant::now());
+        let offloads = self.offload.offloads(bytes, Instant::now());
+        (self.is_deferring, self.is_filling) =
+            (self.thread.as_ref().is_some_and(|all| offloads || all.is_busy()), false);
         self.is_deferring
+    }
+
+    /// Writes through the page cache do not overlap, because one fsync could take the error that is meant for another.
+    fn overlap_spacing_ns(&self) -> Option<u64> {
+        let spacing = self.offload.overlap_spacing(Instant::now()).filter(|_| !self.is_filling)?;
+        let (segment, output) = self.output.as_ref()?;
+        (self.open.get(segment)?.is_direct && output.is_direct()).then_some(spacing.as_nanos() as u64)
     }
 
     fn submit_deferred(&mut self) {
@@ -483,7 +496,11 @@ impl WalFiles for WalDir {
     }
 
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
-        let Some(performed) = self.thread.as_mut().and_then(WalThread::take_result) else { return Poll::Pending };
+        let Some(ended) = self.thread.as_mut().and_then(WalThreads::take_result) else { return Poll::Pending };
+        let thread::Ended { performed, has_overlapped } = ended;
+        if let [latency] = performed.sync_latencies[..] {
+            self.offload.observe_overlap(latency, has_overlapped, Instant::now());
+        }
         Poll::Ready(self.observe(performed).map_err(|error| to_file_error(&error)))
     }
 

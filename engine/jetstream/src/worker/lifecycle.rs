@@ -200,7 +200,10 @@ impl Lifecycle {
             }
             raft.create(group, &[me], now_ns);
         } else if placement.initial_voters.contains(&me) && !is_known && applied == 0 {
-            raft.create(group, &placement.initial_voters, now_ns);
+            match placement.has_first_leader {
+                true => raft.create_with_leader(group, &placement.initial_voters, now_ns),
+                false => raft.create(group, &placement.initial_voters, now_ns),
+            }
         } else {
             // A replica with files but no WAL entries has lost its log and must rejoin.
             raft.join(group, &placement.nodes, now_ns);

@@ -47,6 +47,7 @@ use crate::replicas::archives::Archives;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
+use crate::replicas::read_barriers::ReadBarriers;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::membership::MembershipChanges;
@@ -87,6 +88,7 @@ pub(crate) struct StreamWorker {
     proposer: Proposer,
     direct_gets: DirectGets,
     api_reads: ApiReads,
+    read_barriers: ReadBarriers,
     archives: Archives,
     lifecycle: Lifecycle,
     /// The large streams that other threads are opening.
@@ -170,6 +172,7 @@ impl StreamWorker {
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
+            read_barriers: ReadBarriers::default(),
             archives: Archives::new(Arc::clone(&events)),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
             opening: Vec::new(),
@@ -272,6 +275,7 @@ impl StreamWorker {
         self.replicas.deliver(&self.raft, self.exchange.is_congested());
         let ctx = ReadContext { raft: &mut self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
         self.api_reads.advance(ctx, &self.exchange);
+        self.read_barriers.advance(&self.raft, &mut self.replicas, self.clock.elapsed_ns());
         self.replicas.continue_responses();
         self.archives.advance(&mut self.replicas);
         self.replicas.flush_outgoing(&self.exchange);
@@ -302,7 +306,8 @@ impl StreamWorker {
             .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
         let deadlines =
             self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
-        let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns());
+        let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns(&self.replicas));
+        let deadlines = deadlines.chain(self.read_barriers.due_ns());
         let now_ns = self.clock.elapsed_ns();
         // A stream that is busy here waits for the disk.
         let loads = self.replicas.has_busy().then_some(now_ns + LOAD_POLL_NS);
@@ -540,6 +545,7 @@ impl StreamWorker {
     }
 
     fn close(&mut self) {
+        self.raft.forbid_sync_intervals(true);
         self.direct_gets.close(&mut self.replicas);
         self.replicas.cancel_pull_requests();
         self.replicas.flush_outgoing(&self.exchange);

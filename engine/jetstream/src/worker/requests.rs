@@ -3,7 +3,7 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
-use natsfleet_streams::formats::{Format, PAGE_FILES_FORMAT, PAYLOAD_FILES_FORMAT};
+use natsfleet_streams::formats::{Format, OVERLAPPING_WRITES_FORMAT, PAGE_FILES_FORMAT, PAYLOAD_FILES_FORMAT};
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
@@ -67,8 +67,10 @@ impl StreamWorker {
                     self.events.respond(id, result.map(Reply::Operation));
                 }
             }
-            Request::Command { group, command, id } => self.replicas.command(group, command, id),
-            Request::Query { group, query, id } => self.replicas.query(group, query, id),
+            Request::Command { group, command, id } => self.replicas.command(&self.raft, group, command, id),
+            Request::Query { group, query, id } => {
+                self.read_barriers.query(&self.raft, &mut self.replicas, (group, id), query, self.clock.elapsed_ns())
+            }
             Request::ResumeDelivery => self.replicas.deliver_all(),
         }
     }
@@ -141,8 +143,13 @@ impl StreamWorker {
 
             Operation::SetFormat { version } => {
                 self.has_payload_files = version >= PAYLOAD_FILES_FORMAT;
+                self.raft.allow_overlapping_writes(version >= OVERLAPPING_WRITES_FORMAT);
                 self.dirs.allow_page_files(version >= PAGE_FILES_FORMAT);
                 self.proposer.set_format(Format::for_store(version))
+            }
+            Operation::SetGuarantees { allows_sync_intervals, reads_locally } => {
+                self.raft.forbid_sync_intervals(!allows_sync_intervals);
+                self.replicas.set_local_reads(reads_locally)
             }
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),

@@ -68,6 +68,8 @@ pub struct Disk {
     background: Option<SimRng>,
     is_deferring: bool,
     deferred: VecDeque<Deferred>,
+    /// The operations that are left of each submission, or its error.
+    submitted: VecDeque<Result<VecDeque<Deferred>, FileError>>,
     stalled_until_ns: u64,
 }
 
@@ -75,6 +77,7 @@ impl Disk {
     /// Drops the background operations of the previous process, and sets whether the next one has any.
     pub fn restart(&mut self, background: Option<SimRng>) {
         self.discard_deferred();
+        self.submitted.clear();
         (self.background, self.stalled_until_ns) = (background, 0);
     }
 
@@ -209,12 +212,16 @@ impl WalFiles for Disk {
     }
 
     fn defer(&mut self, _bytes: usize) -> bool {
-        assert!(self.deferred.is_empty(), "a write began while another was in flight");
-        self.is_deferring = self.background.as_mut().is_some_and(|rng| rng.percent(80));
+        self.is_deferring = !self.submitted.is_empty() || self.background.as_mut().is_some_and(|rng| rng.percent(80));
         self.is_deferring
     }
 
+    fn overlap_spacing_ns(&self) -> Option<u64> {
+        Some(1)
+    }
+
     fn submit_deferred(&mut self) {
+        self.submitted.push_back(Ok(std::mem::take(&mut self.deferred)));
         self.is_deferring = false;
         if let Some(rng) = self.background.as_mut().filter(|_| self.stalled_until_ns < u64::MAX) {
             let stall_ms = [rng.below(2500), rng.below(100), rng.below(100), rng.below(100)];
@@ -232,15 +239,17 @@ impl WalFiles for Disk {
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
         let is_stalled = (self.now_ns + 1..u64::MAX).contains(&self.stalled_until_ns);
         while !is_stalled && self.background.as_mut().is_some_and(|rng| rng.percent(75)) {
-            let result = match self.deferred.pop_front() {
+            let count = self.submitted.len();
+            let at = self.background.as_mut().filter(|_| count > 1).map_or(0, |rng| rng.below(count));
+            let result = match self.submitted[at].as_mut().ok().and_then(VecDeque::pop_front) {
                 Some(Deferred::Write { segment, offset, bytes }) => self.write(segment, offset, &bytes),
                 Some(Deferred::WritePayloads(files)) => self.write_payloads(&files),
                 Some(Deferred::Sync { segment }) => self.sync(segment),
-                None => return Poll::Ready(Ok(())),
+                None if at > 0 => continue,
+                None => return Poll::Ready(self.submitted.pop_front().map_or(Ok(()), |ended| ended.map(drop))),
             };
-            if result.is_err() {
-                self.deferred.clear();
-                return Poll::Ready(result);
+            if let Err(fault) = result {
+                self.submitted[at] = Err(fault);
             }
         }
         Poll::Pending

@@ -6,12 +6,13 @@ use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use natsfleet_sim::raft::{
-    simulate, simulate_consumers, simulate_operator, ConsumerOutcome, ConsumerSimConfig, Failure, Outcome, SimConfig,
+    simulate, simulate_consumers, simulate_operator, simulate_sync_intervals, ConsumerOutcome, ConsumerSimConfig,
+    Failure, Outcome, SimConfig,
 };
 use natsfleet_sim::replay::{simulate_replay, ReplayOutcome};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--consumers 0|1] [--damage 0|1] [--ordered 0|1] [--replay 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 1|3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1] [--intervals 0|1] [--consumers 0|1] [--damage 0|1] [--ordered 0|1] [--replay 0|1]";
 /// The default number of steps before healing.
 const RAFT_STEPS: usize = 5000;
 const CONSUMER_STEPS: usize = 3000;
@@ -29,6 +30,7 @@ struct Options {
     replica_reads: bool,
     background_writes: bool,
     operator: bool,
+    sync_intervals: bool,
     consumers: bool,
     replay: bool,
     /// Only for `consumers`.
@@ -47,6 +49,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
         replica_reads: true,
         background_writes: true,
         operator: false,
+        sync_intervals: false,
         consumers: false,
         replay: false,
         has_damage: true,
@@ -62,6 +65,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
             "--steps" => options.steps = Some(value as usize),
             "--whole" if value < 2 => options.real_streams = value == 1,
             "--operator" if value < 2 => options.operator = value == 1,
+            "--intervals" if value < 2 => options.sync_intervals = value == 1,
             "--consumers" if value < 2 => options.consumers = value == 1,
             "--replay" if value < 2 => options.replay = value == 1,
             "--damage" if value < 2 => options.has_damage = value == 1,
@@ -101,6 +105,8 @@ fn main() -> ExitCode {
         let steps = options.steps.unwrap_or(REPLAY_STEPS);
         let run = |seed, _| simulate_replay(seed, steps, traced.is_some());
         run_seeds(&options, &format!("--steps {steps} --replay 1"), run, ReplayOutcome::add)
+    } else if options.sync_intervals {
+        run_seeds(&options, "--intervals 1", |seed, _| simulate_sync_intervals(seed), Outcome::add)
     } else if options.operator {
         run_seeds(&options, "--operator 1", |seed, _| simulate_operator(seed), Outcome::add)
     } else {

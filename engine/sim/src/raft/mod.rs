@@ -18,6 +18,6 @@ mod world;
 
 pub(crate) use blocks::FaultyBlocks;
 pub use consumers::{simulate_consumers, ConsumerOutcome, ConsumerSimConfig};
-pub use operator::simulate_operator;
+pub use operator::{simulate_operator, simulate_sync_intervals};
 pub use packet_target::raft_packets;
 pub use world::{simulate, Failure, Outcome, SimConfig};

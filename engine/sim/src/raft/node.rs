@@ -191,6 +191,7 @@ impl Node {
             MultiRaft::open(disk, settings, now_ns)
         });
         let (mut raft, recovered) = opened.map_err(|fault| fault.to_string())?;
+        raft.allow_overlapping_writes(true);
         for (group, stream) in &mut self.streams {
             let Some(real) = &mut stream.real else { continue };
             stream.current = match real.open() {

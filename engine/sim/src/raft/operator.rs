@@ -9,11 +9,14 @@
 //! - no entry that an unaffected replica had applied is missing;
 //! - a returning replica with applied entries that the group has lost was quarantined, within seconds.
 
+mod sync_intervals;
+
 use std::collections::BTreeSet;
 
 use natsfleet_streams::raft::{GroupId, MultiRaft, Notice, RaftConfig, Ready, SnapshotChunk, SnapshotEvent};
 use natsfleet_streams::wal::FileError;
 
+pub use self::sync_intervals::simulate_sync_intervals;
 use super::disk::Disk;
 use super::network::{Network, NetworkFaults, Packet};
 use super::world::{Failure, Outcome};
@@ -66,6 +69,10 @@ fn values_of(data: &[u8]) -> impl Iterator<Item = u64> + '_ {
     data.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes)
 }
 
+fn is_always_synced(value: u64) -> bool {
+    value.is_multiple_of(16)
+}
+
 impl Node {
     fn crash(&mut self, rng: &mut SimRng) {
         if let Some(mut raft) = self.raft.take() {
@@ -88,6 +95,7 @@ impl Node {
 
     fn poll(&mut self, now_ns: u64, acknowledged: &mut BTreeSet<u64>, outcome: &mut Outcome) -> Vec<(u32, Vec<u8>)> {
         let (Some(raft), mut ready) = (&mut self.raft, Ready::default()) else { return Vec::new() };
+        raft.files().now_ns = now_ns;
         raft.tick(now_ns);
         raft.ready(now_ns, &mut ready);
         self.store.is_copy &= raft.fault().is_some();
@@ -140,25 +148,16 @@ struct Cluster {
     /// Abandoned nodes are partitioned instead of stopped.
     keeps_abandoned_running: bool,
     change_id: u64,
+    /// The sync interval of most entries, and that of the nodes.
+    entry_interval_ns: u64,
+    node_interval_ns: u64,
     acknowledged: BTreeSet<u64>,
     outcome: Outcome,
 }
 
 /// Runs the operator simulation for one seed.
 pub fn simulate_operator(seed: u64) -> Result<Outcome, Failure> {
-    let mut rng = SimRng::new(seed);
-    let faults = NetworkFaults { lost: rng.below(6), duplicated: rng.below(10), delayed: rng.below(10) };
-    let mut cluster = Cluster {
-        nodes: (1..=[2, 3, 3, 5][rng.below(4)]).map(|id| Node { id, ..Node::default() }).collect(),
-        rng,
-        now_ns: STEP_NS,
-        network: Network::new(faults),
-        action: Action::Wipe,
-        keeps_abandoned_running: seed % 2 == 1,
-        change_id: 0,
-        acknowledged: BTreeSet::new(),
-        outcome: Outcome::default(),
-    };
+    let mut cluster = Cluster::new(seed);
     cluster.bootstrap().map_err(|message| Failure { seed, step: 0, message })?;
     for step in 1..=ACTIONS {
         cluster.run_action().map_err(|message| Failure {
@@ -171,6 +170,24 @@ pub fn simulate_operator(seed: u64) -> Result<Outcome, Failure> {
 }
 
 impl Cluster {
+    fn new(seed: u64) -> Self {
+        let mut rng = SimRng::new(seed);
+        let faults = NetworkFaults { lost: rng.below(6), duplicated: rng.below(10), delayed: rng.below(10) };
+        Self {
+            nodes: (1..=[2, 3, 3, 5][rng.below(4)]).map(|id| Node { id, ..Node::default() }).collect(),
+            rng,
+            now_ns: STEP_NS,
+            network: Network::new(faults),
+            action: Action::Wipe,
+            keeps_abandoned_running: seed % 2 == 1,
+            change_id: 0,
+            entry_interval_ns: 0,
+            node_interval_ns: 0,
+            acknowledged: BTreeSet::new(),
+            outcome: Outcome::default(),
+        }
+    }
+
     fn ids(&self, predicate: impl Fn(&Node) -> bool) -> Vec<u32> {
         self.nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
@@ -191,10 +208,16 @@ impl Cluster {
     fn start_all(&mut self) -> Result<(), String> {
         let (all, now_ns) = (self.ids(|_| true), self.now_ns);
         for node in self.nodes.iter_mut().filter(|node| node.raft.is_none() && !node.is_offline) {
-            let settings =
-                RaftConfig { segment_bytes: 32 << 10, segments_kept: 3, ..RaftConfig::new(node.id, self.rng.bits()) };
+            let settings = RaftConfig {
+                segment_bytes: 32 << 10,
+                segments_kept: 3,
+                sync_interval_ns: self.node_interval_ns,
+                ..RaftConfig::new(node.id, self.rng.bits())
+            };
+            node.store.disk.restart((self.entry_interval_ns > 0).then(|| SimRng::new(!settings.seed)));
             let opened = MultiRaft::open(std::mem::take(&mut node.store.disk), settings, now_ns);
             let raft = node.raft.insert(opened.map_err(|fault| fault.to_string())?.0);
+            raft.allow_overlapping_writes(true);
             if node.store.is_copy {
                 raft.renew_identity(now_ns);
             }
@@ -234,7 +257,9 @@ impl Cluster {
         }
         for node in &mut self.nodes {
             if let Some(raft) = node.raft.as_mut().filter(|_| has_load && self.rng.percent(20)) {
-                let _result = raft.propose(GROUP, self.rng.bits().to_le_bytes().to_vec(), self.now_ns);
+                let value = self.rng.bits();
+                let interval_ns = if is_always_synced(value) { 0 } else { self.entry_interval_ns };
+                let _result = raft.propose_with_interval(GROUP, value.to_le_bytes().to_vec(), interval_ns, self.now_ns);
             }
             node.check_invariants()?;
             for (to, bytes) in node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome) {
@@ -279,13 +304,15 @@ impl Cluster {
         for raft in self.running() {
             raft.set_full(false);
             raft.files().fault = None;
+            raft.files().end_stalls();
         }
         for _ in 0..HEALING_STEPS {
             self.step(false)?;
             let now_ns = self.now_ns;
             let statuses: Vec<_> = self.running().filter_map(|raft| raft.status(GROUP, now_ns)).collect();
             let is_idle = statuses.iter().all(|status| {
-                (status.commit, status.last, status.term) == (status.last, statuses[0].last, statuses[0].term)
+                (status.commit.min(status.applied), status.last, status.term)
+                    == (status.last, statuses[0].last, statuses[0].term)
             });
             let has_leader = statuses.iter().any(|status| status.is_leader && status.voters.len() == statuses.len());
             if is_idle && has_leader && self.running().all(|raft| raft.unhealthy(now_ns).next().is_none()) {

@@ -321,6 +321,9 @@ impl World {
             let known = raft.status(group, now_ns).is_some_and(|status| status.voters.contains(&status.me));
             match assignment.nodes.contains(&node.id) {
                 true if !known && assignment.moved => raft.join(group, &all, now_ns),
+                true if !known && self.background_writes && group % 2 == 1 => {
+                    raft.create_with_leader(group, &assignment.initial_voters, now_ns)
+                }
                 true if !known => raft.create(group, &assignment.initial_voters, now_ns),
                 _ => {}
             }

@@ -7,6 +7,7 @@ mod ack;
 mod dead_letter;
 mod deliver;
 mod dispatch;
+mod early;
 mod gap;
 mod handlers;
 mod holds;
@@ -59,6 +60,7 @@ use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Step, Store, Tally};
+pub(crate) use early::EarlyStart;
 use holds::Holds;
 use key_rule::KeyRule;
 use key_search::KeySearch;
@@ -183,6 +185,8 @@ pub(crate) struct Consumer {
     earlier_filter_until: u64,
     /// Set while the stream is busy with a record of deliveries that pass over many messages.
     gap: Option<Box<gap::Gap>>,
+    /// Only the leader has it so far.
+    is_early: bool,
 }
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
@@ -237,6 +241,7 @@ impl Consumer {
             last_lookup: 0,
             earlier_filter_until: 0,
             gap: None,
+            is_early: false,
         }
     }
 

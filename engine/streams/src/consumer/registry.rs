@@ -30,6 +30,8 @@ const CHECKPOINT_BYTES_EACH: u64 = 384;
 pub(crate) struct Consumers {
     list: ConsumerTable,
     next_number: u32,
+    /// So many consumers are early. They have the numbers from `next_number` on.
+    early_count: u32,
     /// How many are the direct consumers of mirrors and sources.
     direct_count: usize,
     /// Consumers whose metadata asks for order by key.
@@ -58,6 +60,7 @@ impl Consumers {
         Self {
             list: ConsumerTable::new(seed),
             next_number: 1,
+            early_count: 0,
             direct_count: 0,
             ordered: BTreeSet::new(),
             unfiltered: NumberList::default(),
@@ -125,6 +128,40 @@ impl Consumers {
         self.next_number = self.next_number.max(number + 1);
         self.list.insert(consumer);
         self.index(number);
+    }
+
+    /// Adds a consumer whose creation is not committed yet. Returns the number that it will then have.
+    pub(crate) fn add_early(&mut self, consumer: Consumer) -> u32 {
+        let number = self.next_number + self.early_count;
+        self.early_count += 1;
+        self.list.insert(Consumer { number, is_early: true, ..consumer });
+        self.index(number);
+        number
+    }
+
+    /// Removes the oldest early consumer, which the caller then adds again.
+    pub(crate) fn take_early(&mut self) -> Option<Consumer> {
+        self.early_count = self.early_count.checked_sub(1)?;
+        self.remove(&self.list.get(self.next_number)?.name.clone())
+    }
+
+    pub(crate) fn drop_early(&mut self) {
+        for number in self.next_number..self.next_number + std::mem::take(&mut self.early_count) {
+            self.list.get(number).map(|early| early.name.clone()).and_then(|name| self.remove(&name));
+        }
+    }
+
+    /// Returns a consumer that is not early.
+    pub(crate) fn committed(&self, name: &str) -> Option<&Consumer> {
+        self.find(name).filter(|consumer| !consumer.is_early)
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&Consumer> {
+        self.list.get(*self.list.names().get(name)?)
+    }
+
+    pub(crate) fn has_ordered(&self) -> bool {
+        !self.ordered.is_empty()
     }
 
     pub(crate) fn remove(&mut self, name: &str) -> Option<Consumer> {
@@ -475,7 +512,7 @@ impl Consumers {
     /// Writes the consumers, and then the section with their redelivery timers, which format 1 does not have.
     pub(crate) fn save(&mut self, format: Format, out: &mut Pieces) {
         out.open().extend_from_slice(&self.next_number.to_le_bytes());
-        out.open().extend_from_slice(&(self.list.len() as u32).to_le_bytes());
+        out.open().extend_from_slice(&(self.list.len() as u32 - self.early_count).to_le_bytes());
         let runs: Vec<_> = self.list.encoded().collect();
         runs.iter().flat_map(|run| &run.states).for_each(|piece| out.share(piece));
         runs.iter().filter(|_| format >= Format::V2).flat_map(|run| &run.timers).for_each(|piece| out.share(piece));

@@ -133,7 +133,7 @@ impl ConsumerTable {
 
     fn encode(&self, numbers: &[u32]) -> EncodedRun {
         let (mut states, mut timers, mut digest) = (Pieces::default(), Pieces::default(), Pieces::default());
-        for consumer in numbers.iter().filter_map(|&number| self.get(number)) {
+        for consumer in numbers.iter().filter_map(|&number| self.get(number)).filter(|consumer| !consumer.is_early) {
             consumer.save(&mut states);
             consumer.save_timers(&mut timers);
             consumer.write_digest(&mut digest);

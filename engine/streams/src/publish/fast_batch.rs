@@ -197,7 +197,7 @@ pub(super) fn parse_reply(reply: &[u8], format: Format) -> Option<BatchReply<'_>
     };
     let ack_interval = match format {
         Format::V1 => std::str::from_utf8(tokens.next()?).ok().and_then(|text| text.parse::<u16>().ok()).map(u64::from),
-        Format::V2 | Format::V5 | Format::V7 => parse_digits(tokens.next()?),
+        _ => parse_digits(tokens.next()?),
     };
     let ack_interval = ack_interval.filter(|&ack_interval| ack_interval > 0).unwrap_or(DEFAULT_ACK_INTERVAL);
     let id = tokens.next()?;

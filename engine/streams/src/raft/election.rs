@@ -21,15 +21,19 @@ impl Replica {
             return self.campaign(false, false, ctx);
         }
         self.shorten_election_timeout(ctx);
-        if self.term == 0 && self.election_rank() == 1 && self.members().is_voter(self.me) && self.is_promotable() {
+        if self.term == 0
+            && self.election_rank(self.me) == 1
+            && self.members().is_voter(self.me)
+            && self.is_promotable()
+        {
             self.early_campaign_until_ns = std::mem::replace(&mut self.due_ns, ctx.now_ns);
         }
     }
 
-    /// Returns the order, from 1, in which this replica campaigns when the group is known to have no leader.
-    fn election_rank(&self) -> usize {
+    /// Returns the order, from 1, in which a voter campaigns when the group is known to have no leader.
+    pub(super) fn election_rank(&self, voter: PeerId) -> usize {
         let voters = &self.members().voters;
-        let position = voters.iter().position(|peer| *peer == self.me).unwrap_or(voters.len());
+        let position = voters.iter().position(|peer| *peer == voter).unwrap_or(voters.len());
         (position + self.group as usize) % voters.len().max(1) + 1
     }
 
@@ -42,7 +46,7 @@ impl Replica {
     /// Sets a short election timeout, for when the group is known to have no leader.
     fn shorten_election_timeout(&mut self, ctx: &mut Context<'_>) {
         self.last_contact_ns = 0;
-        let rank = self.election_rank();
+        let rank = self.election_rank(self.me);
         let step_ns = ctx.settings.election_timeout_ns / 8;
         self.due_ns = ctx.now_ns + rank as u64 * step_ns + u64::from(ctx.rng.below(step_ns as u32));
     }
@@ -160,6 +164,7 @@ impl Replica {
         let alone = self.members().has_quorum(|peer| peer == self.me);
         if alone && self.stable < self.log.last_index() {
             // A crash could undo the configuration that makes this replica the only voter, and its term with it.
+            self.durability.terms.strict_to = self.log.last_index();
             (self.quiesced, self.due_ns) = (false, ctx.now_ns + ctx.settings.heartbeat_ns);
             return;
         }

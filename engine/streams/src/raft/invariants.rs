@@ -49,9 +49,9 @@ impl<F: WalFiles> MultiRaft<F> {
             return require(self.dirty.contains(&replica.group), "a dirty replica is queued for the next `ready`");
         }
         require(self.timers.due_ns(replica.group) <= replica.next_due_ns(), "a running timer is scheduled")?;
-        let is_unwritten = replica.hard_state_dirty || replica.logged < replica.log.last_index();
-        let is_queued = self.pending_writes.groups().contains(&replica.group);
-        require(!is_unwritten || is_queued, "unwritten state is queued for the next WAL write")
+        let is_queued =
+            [&self.pending_writes.groups, &self.deferred.groups].iter().any(|all| all.contains(&replica.group));
+        require(!replica.is_unwritten() || is_queued, "unwritten state is queued for the next WAL write")
     }
 }
 

@@ -301,8 +301,8 @@ impl Replica {
     }
 
     /// Advances the commit index, and any membership change or leadership transfer.
-    pub fn advance(&mut self, ctx: &mut Context<'_>) {
-        let (me, stable) = (self.me, self.stable);
+    pub fn advance(&mut self, may_defer: bool, ctx: &mut Context<'_>) {
+        let (me, stable) = (self.me, if may_defer && self.can_defer() { self.log.last_index() } else { self.stable });
         let Some(leader_state) = self.leader_state() else { return };
         let quorum_value = self.members().quorum_value(|peer| {
             if peer == me {
@@ -311,11 +311,13 @@ impl Replica {
                 leader_state.map_progress_or(peer, 0, |progress| progress.matched)
             }
         });
-        if quorum_value > self.commit && self.log.term(quorum_value) == Some(self.term) {
+        // The first leader of a group must not serve before it has stored that it is one.
+        if stable > 0 && quorum_value > self.commit && self.log.term(quorum_value) == Some(self.term) {
             self.commit = quorum_value;
-            // Followers learn the commit index from the next entries, or after a short delay.
+            // Followers learn the commit index from the next entries, or after a short delay. A client waits
+            // until they act on an entry of the meta group.
             if !self.is_singleton() {
-                self.due_ns = self.due_ns.min(ctx.now_ns + COMMIT_NOTIFY_NS);
+                self.due_ns = self.due_ns.min(ctx.now_ns + if self.group == 0 { 0 } else { COMMIT_NOTIFY_NS });
             }
         }
         self.advance_conf_change(ctx);

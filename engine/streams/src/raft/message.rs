@@ -9,7 +9,7 @@ use super::types::{GroupId, PeerId};
 use crate::encoding::binary::{Reader, Writer};
 
 /// Encoding overhead of an `Append`, and of each entry in it.
-const APPEND_HEADER_BYTES: usize = 80;
+const APPEND_HEADER_BYTES: usize = 96;
 const ENTRY_HEADER_BYTES: usize = 13;
 /// No group ever reaches this term or index, and counting on from it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
@@ -40,6 +40,17 @@ pub struct Append {
     /// ReadIndex round, echoed in the response to confirm leadership.
     pub round: u64,
     pub entries: Vec<Entry>,
+    /// Absent if all entries must be durable before they are acknowledged.
+    pub sync: Option<SyncTerms>,
+}
+
+/// Says which entries may be acknowledged before they are durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SyncTerms {
+    /// The last entry that may not.
+    pub strict_to: u64,
+    /// The write of a later one must begin within this time.
+    pub interval_ns: u64,
 }
 
 /// One chunk of a snapshot, for a follower that is too far behind for entries.
@@ -58,7 +69,7 @@ pub struct InstallSnapshot {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
     Append(Append),
-    /// The follower's log matches the leader's up to `matched` and is durable.
+    /// The follower's log matches the leader's up to `matched` and is as durable as the leader requires.
     AppendAccepted {
         matched: u64,
         round: u64,
@@ -126,7 +137,12 @@ impl Envelope {
         writer.u64(self.term);
         match &self.message {
             Message::Append(append) => {
-                writer.u8(1);
+                writer.u8(if append.sync.is_some() { 15 } else { 1 });
+                append
+                    .sync
+                    .iter()
+                    .flat_map(|sync| [sync.strict_to, sync.interval_ns])
+                    .for_each(|each| writer.u64(each));
                 for number in
                     [append.prev, append.prev_term, append.commit, append.matched, append.min_matched, append.round]
                 {
@@ -217,7 +233,11 @@ impl Envelope {
         let receiver = PeerId { node: receiver, storage_epoch: reader.u32()? };
         let term = reader.u64()?;
         let message = match reader.u8()? {
-            1 => Message::Append(Append {
+            code @ (1 | 15) => Message::Append(Append {
+                sync: match code {
+                    1 => None,
+                    _ => Some(SyncTerms { strict_to: reader.u64()?, interval_ns: reader.u64()? }),
+                },
                 prev: reader.u64()?,
                 prev_term: reader.u64()?,
                 commit: reader.u64()?,
@@ -294,6 +314,7 @@ mod tests {
         let members = ConfState::initial(&[PeerId { node: 1, storage_epoch: 2 }]);
         let messages = [
             Message::Append(Append {
+                sync: Some(SyncTerms { strict_to: 7, interval_ns: 8 }),
                 prev: 1,
                 prev_term: 2,
                 commit: 3,

@@ -20,7 +20,7 @@
 //! This is standard Raft with joint consensus and pre-vote, plus these rules:
 //!
 //! - A message is sent only after the state it depends on is durable. A leader's entries may be sent earlier, because
-//!   the leader counts itself towards the quorum only after its own fsync.
+//!   the leader counts itself towards the quorum only after its own fsync. Entries with a sync interval are the exception.
 //! - A replica that loses log data rejoins under a new peer ID (`PeerId::storage_epoch`) through a membership change.
 //!   It can neither vote twice nor be counted for entries it has lost.
 //! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
@@ -28,8 +28,10 @@
 mod back_pressure;
 mod background;
 mod catch_up;
+mod durability;
 mod election;
 mod eviction;
+mod first_leader;
 mod health;
 mod invariants;
 mod leader;

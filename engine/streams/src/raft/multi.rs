@@ -7,11 +7,13 @@ use natsfleet_core::collections::hash::Rng;
 
 use super::background::Background;
 use super::catch_up::CatchUpBudget;
+use super::durability::Deferred;
 use super::eviction::Eviction;
 use super::health::MAX_APPLY_LAG_NS;
 use super::log::{EntryType, RaftLog};
 use super::membership::ConfState;
 use super::message::{Envelope, Message};
+use super::payload_files::UnappliedEntry;
 use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
 use super::retention::Retention;
@@ -48,6 +50,7 @@ pub struct MultiRaft<F> {
     pauses: super::pause::Pauses,
     pub(super) pending_writes: super::ready::PendingWrites,
     pub(super) background: Background,
+    pub(super) deferred: Deferred,
     pub(super) eviction: Eviction,
     pub(super) catch_up: CatchUpBudget,
     pub(super) retention: Retention,
@@ -93,6 +96,7 @@ impl<F: WalFiles> MultiRaft<F> {
             pauses: super::pause::Pauses::default(),
             pending_writes: super::ready::PendingWrites::default(),
             background: Background::default(),
+            deferred: Deferred::default(),
             eviction: Eviction::default(),
             catch_up: CatchUpBudget::default(),
             retention: Retention::default(),
@@ -121,6 +125,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 false => replica.due_ns = now_ns + ctx.settings.election_timeout_ns,
             }
         });
+        self.distrust_if_marked(group, now_ns);
         let existing = self.replicas.get(&group);
         RecoveredGroup {
             group,
@@ -269,14 +274,10 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Appends an entry if this node is the leader and returns its index. The proposal succeeded when
     /// `Ready::committed` has that index with the current term; a different term means it was overwritten.
     pub fn propose(&mut self, group: GroupId, data: impl Into<Arc<Vec<u8>>>, now_ns: u64) -> Result<u64, RaftError> {
-        let is_leader = self.replicas.get(&group).is_some_and(|replica| replica.leader_state().is_some());
-        if let Some(fault) = self.wal.fault().filter(|_| is_leader) {
-            return Err(RaftError::Wal(fault.clone()));
-        }
-        self.run_command(group, now_ns, |replica, ctx| replica.propose(data.into(), ctx))
+        self.propose_with_interval(group, data, 0, now_ns)
     }
 
-    fn run_command<T>(
+    pub(super) fn run_command<T>(
         &mut self,
         group: GroupId,
         now_ns: u64,
@@ -451,7 +452,8 @@ impl<F: WalFiles> MultiRaft<F> {
     pub fn next_due_ns(&self) -> Option<u64> {
         let wal = self.wal.marker_due_ns().into_iter().chain(self.wal.retry_ns()).chain(self.eviction_due_ns());
         let is_idle = !self.wal.is_writing();
-        let due_ns = wal.filter(|_| is_idle).chain([self.due_ns]).min();
+        let due_ns = wal.filter(|_| is_idle).chain([self.due_ns]).chain(self.deferred.due_ns);
+        let due_ns = due_ns.chain(self.background.overlap_due_ns).min();
         let has_records = self.wal.is_pending() || self.has_unsynced_removals();
         let can_write = is_idle && self.wal.fault().is_none();
         let busy = !self.dirty.is_empty() || self.nodes.has_packets() || has_records && can_write;
@@ -485,11 +487,6 @@ impl<F: WalFiles> MultiRaft<F> {
         let next_ns = heartbeat_due_ns.into_iter().chain(self.timers.next_due_ns()).min().unwrap_or(u64::MAX);
         // Coalesce timers that are close together.
         self.due_ns = next_ns.max(now_ns + self.settings.heartbeat_ns / 16);
-    }
-
-    /// Syncs the WAL and marks it as cleanly closed. Call last, before the process exits.
-    pub fn close(&mut self, now_ns: u64) {
-        self.wal.finish(now_ns);
     }
 
     /// Returns the local status of a group.
@@ -549,6 +546,16 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Bytes of a group's entries that are held in memory: those not yet committed, and a few for slow followers.
     pub fn buffered_bytes(&self, group: GroupId) -> usize {
         self.replicas.get(&group).map_or(0, |replica| replica.log.cached_bytes())
+    }
+
+    /// Iterates over the proposals of a group that have not been delivered and are in memory, the newest first.
+    pub fn unapplied(&self, group: GroupId) -> impl Iterator<Item = UnappliedEntry<'_>> {
+        self.replicas.get(&group).into_iter().flat_map(|replica| {
+            (replica.applying_index + 1..=replica.log.last_index()).rev().filter_map(|index| {
+                let slot = replica.log.slot(index).filter(|slot| slot.entry_type == EntryType::Normal)?;
+                Some(UnappliedEntry { index, data: slot.data.as_ref()?, is_new: index > replica.logged })
+            })
+        })
     }
 
     /// Returns the term of an entry that is still in the log.

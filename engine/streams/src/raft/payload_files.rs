@@ -67,7 +67,8 @@ pub(super) fn add_payload_files<F: WalFiles>(
 ) -> Vec<UnstableFile> {
     let slots_after = |index: u64| (index + 1..).map_while(|index| Some((index, replica.log.slot(index)?)));
     let new_bytes: usize = slots_after(replica.logged).map(|(_, slot)| slot.bytes as usize).sum();
-    if new_bytes < planner.bytes_min() || !wal.accepts_payloads() {
+    // An entry with a payload file is applied only after its write.
+    if new_bytes < planner.bytes_min() || replica.durability.terms.interval_ns > 0 || !wal.accepts_payloads() {
         return Vec::new();
     }
     let proposals = slots_after(replica.applying_index).filter(|(_, slot)| slot.entry_type == EntryType::Normal);

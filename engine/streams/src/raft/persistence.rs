@@ -54,6 +54,7 @@ pub fn encode_hard_state(replica: &Replica, serial: u32, to: &mut Vec<u8>) {
     replica.members_at(replica.log.compacted()).encode(&mut writer);
     // Optional: earlier releases neither write nor read this part.
     replica.log.term_ends().iter().flat_map(|end| [end.index, end.term]).for_each(|number| writer.u64(number));
+    body.extend(replica.durability.is_marked.then_some(1));
     let (index, term) = (replica.log.compacted(), replica.term);
     encode_record(&Record { group: replica.group, serial, kind: HARD_STATE, index, term, body: &body }, to);
 }
@@ -67,6 +68,7 @@ struct HardState {
     compacted_term: u64,
     members: ConfState,
     term_ends: Vec<EntryId>,
+    is_marked: bool,
 }
 
 impl HardState {
@@ -80,6 +82,7 @@ impl HardState {
             compacted: record.index,
             compacted_term,
             members: ConfState::decode(&mut from)?,
+            is_marked: from.0.chunks_exact(size_of::<EntryId>()).remainder().first() == Some(&1),
             term_ends: std::iter::from_fn(|| Some(EntryId { index: from.u64()?, term: from.u64()? })).collect(),
         })
     }
@@ -235,7 +238,8 @@ impl GroupReplay {
     fn finish(mut self, group: GroupId, node: u32, corruptions: u32, notices: &mut Vec<Notice>) -> RecoveredReplica {
         let may_lack_tail = self.corruptions < corruptions;
         let mut corrupt = self.gap || may_lack_tail || self.may_have_stale_entry();
-        let HardState { storage_epoch, vote, stable, compacted, compacted_term, members, term_ends } = self.state;
+        let HardState { storage_epoch, vote, stable, compacted, compacted_term, members, term_ends, is_marked } =
+            self.state;
         let latest = self.members.last_key_value().map_or(&members, |(_, latest)| latest);
         let sole_voter = latest.voters.first().filter(|peer| latest.voters.len() == 1 && peer.node == node);
         let sole_voter = sole_voter.filter(|_| latest.voters_outgoing.is_empty()).copied();
@@ -273,7 +277,7 @@ impl GroupReplay {
         let mut replica = Replica::new(group, me, members, entries);
         replica.members.extend(self.members);
         replica.term = self.term.max(replica.term);
-        replica.vote = vote.into();
+        (replica.vote, replica.durability.is_marked) = (vote.into(), is_marked);
         (replica.serial, replica.stable_serial) = (self.serial, self.serial);
         replica.hard_state_dirty = corrupt;
         RecoveredReplica { replica, corrupt: corrupt && !alone }

@@ -1,10 +1,10 @@
 //! Produces a `Ready`: appends pending records to the WAL, fsyncs once and collects the output.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::log::EntryType;
-use super::message::Message;
+use super::message::Envelope;
 use super::payload_files::{add_payload_files, NoPayloadFiles, PayloadPlanner, UnstableFile};
 use super::persistence::{encode_group_table, encode_hard_state, entry_record_kind, REMOVED};
 use super::replica::Replica;
@@ -32,15 +32,12 @@ struct UnstableEntry {
 pub(super) struct Batch {
     unstable: Vec<UnstableEntry>,
     files: Vec<UnstableFile>,
-    groups: BTreeSet<GroupId>,
+    /// The groups with unsynced records, and the serial of the last one.
+    pub(super) serials: BTreeMap<GroupId, u32>,
     /// Number of group removals.
-    removals: usize,
-}
-
-impl Batch {
-    pub(super) fn groups(&self) -> &BTreeSet<GroupId> {
-        &self.groups
-    }
+    pub(super) removals: usize,
+    /// The messages that wait for it.
+    pub(super) covered: Vec<Envelope>,
 }
 
 /// Writes and segment removals waiting for the next WAL sync.
@@ -48,12 +45,13 @@ impl Batch {
 pub struct PendingWrites {
     unstable: Vec<UnstableEntry>,
     files: Vec<UnstableFile>,
-    groups: BTreeSet<GroupId>,
+    /// The groups that the next sync covers.
+    pub(super) groups: BTreeSet<GroupId>,
     /// The active segment as of the last sync.
     segment: u64,
     /// Segments up to this one are removed after the next sync, which persists all compacted indexes.
     pub(super) unreferenced: Option<u64>,
-    /// Forces an fsync: terms and votes ignore the sync interval.
+    /// Forces an fsync. The node's sync interval applies only to the proposals of streams.
     must_sync: bool,
     /// The current WAL failure has been reported.
     failure_reported: bool,
@@ -75,36 +73,29 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Like `ready`, and writes the payload files that `planner` asks for.
     pub fn ready_with(&mut self, now_ns: u64, out: &mut Ready, planner: &mut impl PayloadPlanner) {
-        self.poll_write(now_ns, out);
+        self.poll_writes(now_ns, out);
         self.replicate(now_ns);
         let mut dirty = std::mem::take(&mut self.dirty);
-        self.pending_writes.groups.extend(&dirty);
+        self.schedule_writes(&dirty, now_ns);
         if self.wal.fault().is_some() {
             // Retry all groups that are waiting for the WAL.
+            self.pending_writes.groups.extend(&dirty);
             dirty = self.pending_writes.groups.iter().copied().collect();
         }
-        if !self.wal.is_writing() && !self.wal.is_backing_off(now_ns) {
+        if self.can_begin_write(now_ns) {
             self.append_unstable(planner);
             self.sync(now_ns, out);
         }
         for &group in &dirty {
             if let Some(replica) = self.replicas.get_mut(&group) {
-                replica.dirty = false;
+                (replica.dirty, replica.has_new_round) = (false, false);
             }
             self.advance_group(group, now_ns, out);
         }
-        if self.wal.is_writing() {
-            self.send_durable_messages(now_ns);
-        } else {
+        self.send_durable_messages(now_ns);
+        if !self.wal.is_writing() {
             self.evict(now_ns, out);
             self.wal.maintain(now_ns);
-        }
-        for envelope in std::mem::take(&mut self.outbox) {
-            // Drop messages that depend on unsynced state. The peer will retry.
-            if !self.pending_writes.groups.contains(&envelope.group) || matches!(envelope.message, Message::TimeoutNow)
-            {
-                self.nodes.send(&envelope, now_ns);
-            }
         }
         out.reads.extend(self.failed_reads.drain(..).map(|(group, read_id)| (group, read_id, None)));
         out.snapshots.append(&mut self.snapshots);
@@ -117,7 +108,11 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Appends pending removals, hard states and entries to the WAL.
     fn append_unstable(&mut self, planner: &mut impl PayloadPlanner) {
+        if self.has_records() {
+            self.pending_writes.groups.append(&mut self.deferred.take());
+        }
         for &(group, serial) in &self.removed {
+            self.pending_writes.must_sync = true;
             self.wal.append(&Record { group, serial, kind: REMOVED, index: 0, term: 0, body: &[] });
         }
         for group in &self.pending_writes.groups {
@@ -126,7 +121,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 replica.serial = replica.serial.wrapping_add(1);
                 self.wal.append_with(|to| encode_hard_state(replica, replica.serial, to));
                 (replica.hard_state_dirty, replica.persisted_compacted) = (false, replica.log.compacted());
-                self.pending_writes.must_sync = true;
+                (self.pending_writes.must_sync, replica.durability.is_writing_hard_state) = (true, true);
             }
             let files = add_payload_files(replica, planner, &mut self.wal);
             for index in replica.logged + 1..=replica.log.last_index() {
@@ -134,6 +129,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 replica.serial = replica.serial.wrapping_add(1);
                 let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
                 let record = Record { group: *group, serial, kind, index, term, body: &[] };
+                self.pending_writes.must_sync |= *group == 0 || slot.entry_type != EntryType::Normal;
                 let external = files.iter().find_map(|file| Some((file.number, file.plan.parts.get(&index)?)));
                 let offset = match (&slot.data, external) {
                     (Some(body), Some((file, parts))) => {
@@ -152,7 +148,7 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Syncs the WAL once for all groups.
     fn sync(&mut self, now_ns: u64, out: &mut Ready) {
         // The end of the previous run's segment is fixed only once a new segment follows it.
-        let first = self.pending_writes.segment == 0 && self.wal.segment_count() > 0;
+        let first = self.pending_writes.segment == 0 && self.wal.segment_count() > 0 && !self.wal.is_writing();
         if !self.wal.is_pending() && self.wal.fault().is_none() && !first {
             return self.pending_writes.groups.clear();
         }
@@ -165,10 +161,12 @@ impl<F: WalFiles> MultiRaft<F> {
             // A new segment starts with the hard state of every group. So does the one after a failed write.
             self.replicas.values_mut().for_each(|replica| replica.persisted_compacted = replica.log.compacted());
         }
+        let groups = std::mem::take(&mut self.pending_writes.groups).into_iter();
         let batch = Batch {
             unstable: std::mem::take(&mut self.pending_writes.unstable),
             files: std::mem::take(&mut self.pending_writes.files),
-            groups: std::mem::take(&mut self.pending_writes.groups),
+            serials: groups.filter_map(|group| Some((group, self.replicas.get(&group)?.serial))).collect(),
+            covered: Vec::new(),
             removals: self.removed.len(),
         };
         match self.wal.is_writing() {
@@ -188,7 +186,7 @@ impl<F: WalFiles> MultiRaft<F> {
         let position = match written {
             Ok(position) => position,
             Err(fault) => {
-                self.pending_writes.groups.extend(batch.groups);
+                self.pending_writes.groups.extend(batch.serials.keys());
                 for group in &self.pending_writes.groups {
                     if let Some(replica) = self.replicas.get_mut(group) {
                         (replica.logged, replica.serial, replica.hard_state_dirty) =
@@ -217,12 +215,19 @@ impl<F: WalFiles> MultiRaft<F> {
             let Some(replica) = replica else { continue };
             if replica.log.set_position(index, term, position) {
                 self.wal.retain(position.segment);
+                replica.stable += u64::from(index == replica.stable + 1 && index <= replica.logged);
             }
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
         }
-        for group in batch.groups {
-            if let Some(replica) = self.replicas.get_mut(&group) {
-                (replica.stable, replica.stable_serial) = (replica.logged, replica.serial);
+        for (group, serial) in batch.serials {
+            let Some(replica) = self.replicas.get_mut(&group) else { continue };
+            // The group may have been removed and created again since.
+            let unsynced = replica.serial.wrapping_sub(replica.stable_serial);
+            if (1..=unsynced).contains(&serial.wrapping_sub(replica.stable_serial)) {
+                (replica.stable_serial, replica.durability.is_writing_hard_state) = (serial, false);
+            }
+            if replica.stable_serial == replica.serial {
+                replica.stable = replica.logged;
             }
         }
         self.pending_writes.segment = position.segment;
@@ -245,7 +250,8 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Advances one group after a sync and collects its output.
     fn advance_group(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
-        let Some(()) = self.with_replica(group, now_ns, |replica, ctx| replica.advance(ctx)) else { return };
+        let (may_defer, applicable) = (self.deferred.is_possible, self.applicable());
+        let Some(()) = self.with_replica(group, now_ns, |replica, ctx| replica.advance(may_defer, ctx)) else { return };
         let is_paused = self.paused.contains(&group);
         if !is_paused {
             self.deliver_committed(group, now_ns, out);
@@ -278,9 +284,10 @@ impl<F: WalFiles> MultiRaft<F> {
             self.timers.cancel(group);
         }
         // `with_replica` marked the group dirty again. Keep it so only if work remains.
-        let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
+        let unsaved =
+            replica.is_unwritten() && !(may_defer && replica.can_defer() && self.deferred.groups.contains(&group));
         let is_writing = self.wal.is_writing();
-        let more = unsaved && self.wal.fault().is_none() && !is_writing || !is_paused && replica.can_apply(is_writing);
+        let more = unsaved && self.wal.fault().is_none() && !is_writing || !is_paused && replica.can_apply(applicable);
         if unsaved {
             self.pending_writes.groups.insert(group);
         }
@@ -291,10 +298,18 @@ impl<F: WalFiles> MultiRaft<F> {
         self.membership_changed |= config_changed;
     }
 
+    fn applicable(&self) -> Applicable {
+        match self.background.batches.front() {
+            _ if !self.wal.is_writing() => Applicable::All,
+            Some(batch) if !batch.files.is_empty() => Applicable::Stable,
+            _ => Applicable::Logged,
+        }
+    }
+
     fn deliver_committed(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
+        let (mut bytes, applicable) = (0, self.applicable());
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let mut bytes = 0;
-        while replica.can_apply(self.wal.is_writing()) && bytes < MAX_APPLY_BYTES {
+        while replica.can_apply(applicable) && bytes < MAX_APPLY_BYTES {
             let index = replica.applying_index + 1;
             let Some(slot) = replica.log.slot(index) else {
                 // The stream is ahead of the log.
@@ -331,19 +346,30 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 }
 
+/// Which of the committed entries without a sync interval can be delivered.
+#[derive(Clone, Copy)]
+enum Applicable {
+    All,
+    /// Those that a write includes. A read on a follower then does not wait for that node's disk.
+    Logged,
+    /// Those that are durable here, because a stream can use a payload file only when that is.
+    Stable,
+}
+
 impl Replica {
-    /// Returns whether an entry can be delivered. One that waits for a write in flight is delivered after that write.
-    fn can_apply(&self, is_writing: bool) -> bool {
-        self.has_unapplied() && (!is_writing || self.applying_index < self.stable)
+    /// Returns whether an entry can be delivered.
+    fn can_apply(&self, applicable: Applicable) -> bool {
+        let last = match applicable {
+            Applicable::All => u64::MAX,
+            _ if self.can_defer() => u64::MAX,
+            Applicable::Logged if self.group != 0 && !self.durability.is_writing_hard_state => self.logged,
+            Applicable::Logged | Applicable::Stable => self.stable,
+        };
+        self.has_unapplied() && self.applying_index < last
     }
 }
 
 impl PendingWrites {
-    /// Returns the groups that the next sync covers.
-    pub(super) fn groups(&self) -> &BTreeSet<GroupId> {
-        &self.groups
-    }
-
     /// Rewrites entries at the end of the WAL. Returns false if one of them is unreadable.
     pub(super) fn relocate_entries<F: WalFiles>(
         &mut self,

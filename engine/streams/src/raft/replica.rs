@@ -8,7 +8,7 @@ use natsfleet_core::collections::hash::Rng;
 use super::health::CatchUpTarget;
 use super::log::{Entry, EntryId, EntryType, RaftLog};
 use super::membership::ConfState;
-use super::message::{Append, Envelope, Message};
+use super::message::{Append, Envelope, Message, SyncTerms};
 use super::progress::{LeaderState, ProgressState};
 use super::quorum_recovery::{epoch, Recovery};
 use super::reads::Reads;
@@ -62,6 +62,19 @@ pub struct IncomingSnapshot {
     pub busy: bool,
 }
 
+/// What a replica needs to acknowledge entries before they are durable (see `durability`).
+#[derive(Debug, Default)]
+pub struct Durability {
+    pub terms: SyncTerms,
+    /// Part of the hard state: the replica may have acknowledged entries that are not durable.
+    pub is_marked: bool,
+    /// The mark stays until the log is durable up to here.
+    pub deferred_to: u64,
+    pub is_writing_hard_state: bool,
+    /// The size of the entries that were appended since the last `ready`.
+    pub new_bytes: usize,
+}
+
 /// The local member of a Raft group.
 ///
 /// Between calls, its log indexes form three chains from `compacted`, which is `log.compacted()`. `last` is
@@ -111,6 +124,7 @@ pub struct Replica {
     pub hard_state_dirty: bool,
     /// Compacted index as last written to the WAL. It is beyond `compacted` only from a reset until the next write.
     pub persisted_compacted: u64,
+    pub durability: Durability,
     pub state: RaftState,
     /// The stream is open.
     pub started: bool,
@@ -123,6 +137,9 @@ pub struct Replica {
     pub incoming_snapshot: Option<IncomingSnapshot>,
     pub recovery: Recovery,
     pub reads: Reads,
+    /// The leader's last ReadIndex round, and whether it has arrived since the last `ready`. A read waits for the answer.
+    pub leader_round: u64,
+    pub has_new_round: bool,
     pub target: Option<CatchUpTarget>,
     /// Role last reported to the caller, and the term at that time.
     pub role: Option<Role>,
@@ -156,6 +173,7 @@ impl Replica {
             stable_serial: 0,
             hard_state_dirty: true,
             persisted_compacted: compacted,
+            durability: Durability::default(),
             state: RaftState::Follower(None),
             started: false,
             quiesced: false,
@@ -165,6 +183,8 @@ impl Replica {
             incoming_snapshot: None,
             recovery: Recovery::default(),
             reads: Reads::default(),
+            leader_round: 0,
+            has_new_round: false,
             target: None,
             role: None,
             role_term: 0,
@@ -242,7 +262,7 @@ impl Replica {
     pub fn step(&mut self, envelope: Envelope, ctx: &mut Context<'_>) {
         let Envelope { from, to, term, message, .. } = envelope;
         match message {
-            _ if self.recovery.diverged => return,
+            _ if self.recovery.diverged || self.is_repeated_start(term, &message) => return,
             Message::Survey { round } => return self.handle_survey(from, term, round, ctx),
             Message::SurveyResponse(response) => {
                 self.handle_probe_response(from, term, &response);
@@ -342,6 +362,11 @@ impl Replica {
         (self.min_matched, self.reported_config_index) = (0, 0);
     }
 
+    /// Returns whether the replica has state that no WAL write includes yet.
+    pub fn is_unwritten(&self) -> bool {
+        self.hard_state_dirty || self.logged < self.log.last_index()
+    }
+
     /// Returns whether committed entries can be delivered to the stream.
     pub fn has_unapplied(&self) -> bool {
         self.started && self.incoming_snapshot.is_none() && self.applying_index < self.commit
@@ -393,6 +418,7 @@ impl Replica {
             self.incoming_snapshot = None;
         }
         self.set_catch_up_target(append.commit, ctx.now_ns);
+        self.has_new_round |= std::mem::replace(&mut self.leader_round, append.round) != append.round;
         self.min_matched = self.min_matched.max(append.min_matched);
         let compacted = self.log.compacted();
         let (mut prev, mut entries) = (append.prev, append.entries.into_iter());
@@ -410,7 +436,7 @@ impl Replica {
             let rejection = Message::AppendRejected { prev, hint, hint_term, round: append.round };
             return self.send(from, rejection, ctx);
         }
-        let mut matched = prev;
+        let (mut matched, strict_to) = (prev, self.durability.terms.strict_to);
         for entry in entries {
             if entry.term > self.term || self.log.term(matched).is_some_and(|before| before > entry.term) {
                 // No leader sends this, and elections depend on the order of the terms.
@@ -425,6 +451,9 @@ impl Replica {
             }
             matched += 1;
         }
+        let terms = append.sync.unwrap_or(SyncTerms { strict_to: u64::MAX, interval_ns: 0 });
+        self.durability.terms =
+            SyncTerms { strict_to: terms.strict_to.max(strict_to).min(self.log.last_index()), ..terms };
         self.commit = self.commit.max(append.commit.min(matched));
         // A matching append means that the leader has abandoned the snapshot. Only one that is being installed goes on.
         self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming| incoming.busy && incoming.last);
@@ -461,7 +490,9 @@ impl Replica {
             EntryType::ConfChange => ConfState::decode(&mut Reader(&entry.data)),
             _ => None,
         };
+        self.durability.new_bytes += entry.data.len();
         let index = self.log.push(entry);
+        self.durability.terms.strict_to = index;
         self.members.extend(members.map(|members| (index, members)));
         index
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::log::{Entry, RaftLog};
-use super::message::{Append, Envelope, InstallSnapshot, Message};
+use super::message::{Append, Envelope, InstallSnapshot, Message, SyncTerms};
 use super::progress::{LeaderState, Progress, ProgressState};
 use super::replica::{RaftState, Replica};
 use super::snapshot_transfer::start_snapshot;
@@ -25,6 +25,7 @@ struct Sender {
     term: u64,
     commit: u64,
     min_matched: u64,
+    sync: Option<SyncTerms>,
     now_ns: u64,
     heartbeat_ns: u64,
     /// Limit on the bytes in flight to a follower that is catching up.
@@ -43,7 +44,7 @@ impl<F: WalFiles> MultiRaft<F> {
     pub(super) fn replicate(&mut self, now_ns: u64) {
         for &group in &self.dirty {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
-            let Replica { me, term, commit, min_matched, log, state, .. } = &mut **replica;
+            let Replica { me, term, commit, min_matched, log, state, durability, .. } = &mut **replica;
             let RaftState::Leader(leader_state) = state else {
                 self.catch_up.set_lagging(group, 0);
                 continue;
@@ -65,6 +66,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 term: *term,
                 commit: *commit,
                 min_matched: *min_matched,
+                sync: Some(durability.terms).filter(|terms| terms.interval_ns > 0),
                 now_ns,
                 heartbeat_ns,
                 catch_up_share: self.catch_up.share(),
@@ -126,6 +128,7 @@ fn send<F: WalFiles>(
             min_matched: sender.min_matched,
             round,
             entries: Vec::new(),
+            sync: sender.sync,
         };
         let mut bytes = 0;
         if is_alive && !is_behind {

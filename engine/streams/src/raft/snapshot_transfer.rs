@@ -46,7 +46,8 @@ impl Replica {
         else {
             return;
         };
-        let append = Append { prev, prev_term, commit, matched, min_matched: 0, round: 0, entries: Vec::new() };
+        let append =
+            Append { prev, prev_term, commit, matched, min_matched: 0, round: 0, entries: Vec::new(), sync: None };
         self.send(to, Message::Append(append), ctx);
     }
 

@@ -1,5 +1,7 @@
 //! Tests of the `MultiRaft` API. The simulator covers random faults.
 
+mod waits;
+
 use super::*;
 use crate::wal::memory::MemoryFiles;
 use crate::wal::{FileError, PREAMBLE_BYTES};
@@ -198,7 +200,7 @@ fn back_to_back_background_writes_forget_the_groups_of_earlier_ones() {
     for group in 1..=50 {
         cluster.nodes[0].propose(group, vec![1], cluster.now_ns).unwrap();
         cluster.run(1);
-        let groups = cluster.nodes[0].background.batch.as_ref().unwrap().groups();
+        let groups = &cluster.nodes[0].background.batches[0].serials;
         assert!(groups.len() <= 3, "{groups:?}");
     }
     cluster.run(1);

@@ -267,6 +267,11 @@ pub struct SnapshotChunk {
 /// An event to report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
+    /// The node stopped uncleanly while a replica acknowledged entries before it synced them.
+    UnsyncedTail {
+        /// The replica's group.
+        group: GroupId,
+    },
     /// The WAL is not writable. Proposals are rejected; everything else continues.
     WriteFailed(FileError),
     /// The WAL is writable again.

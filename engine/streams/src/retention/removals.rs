@@ -164,8 +164,9 @@ impl<B: BlockStorage> Contents<B> {
         Ok(())
     }
 
-    /// The order of removals can move an ack floor, and that of the subjects differs between replicas. The subjects are
-    /// therefore trimmed in the order of their first messages.
+    /// The order of removals can move an ack floor, and that of the subjects differs between replicas. The messages
+    /// therefore go in the order of their sequences, which also loads each index once. Before format 8, whole subjects
+    /// are trimmed in the order of their first messages.
     fn enforce_per_subject(
         &mut self,
         scan: &mut SubjectLimitScan,
@@ -182,8 +183,10 @@ impl<B: BlockStorage> Contents<B> {
             self.store.check_step(step)?;
         }
         loop {
-            self.trim_subject_in_steps(&scan.trimming, limit, step, ctx)?;
-            scan.trimming.clear();
+            if !scan.trimming.is_empty() {
+                self.trim_subject_in_steps(&scan.trimming, limit, step, ctx)?;
+                scan.trimming.clear();
+            }
             let next = scan.next_seq.filter(|_| scan.exceeding > 0).and_then(|seq| self.store.next_from(seq));
             let Some(seq) = next else { return Ok(()) };
             self.store.check_step(step)?;
@@ -191,7 +194,11 @@ impl<B: BlockStorage> Contents<B> {
             self.store.add_work(2);
             scan.next_seq = Some(seq + 1);
             let subject = self.store.subject_of(seq).and_then(|id| self.store.subject(id));
-            if let Some(subject) = subject.filter(|subject| subject.count > limit) {
+            let Some(subject) = subject.filter(|subject| subject.count > limit) else { continue };
+            if ctx.format >= Format::V8 || self.consumers.len() == 0 {
+                scan.exceeding -= u64::from(subject.count == limit + 1);
+                self.remove_replaced(seq, ctx);
+            } else {
                 scan.trimming.extend_from_slice(subject.name());
                 scan.exceeding -= 1;
             }

@@ -236,7 +236,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Sends an error response for each publish and command in an entry that Raft rejected.
     ///
-    /// Deliveries and acks have happened, so their records are proposed again. The caller puts them ahead of all later
+    /// Deliveries, acks and early commands have happened, so their records are proposed again. The caller puts them ahead of all later
     /// ones: a log that had the later deliveries without these would pass over their messages after a restart.
     pub fn reject_entry(&mut self, data: &[u8], error: &ApiError, out: &mut Effects) {
         for (kind, body) in entry::decode(data).into_iter().flat_map(|(_, records)| records) {
@@ -250,7 +250,10 @@ impl<B: BlockStorage> Stream<B> {
                     if let Some(request_id) =
                         rest.u64().filter(|process_id| *process_id == self.env.setup().process_id).and(rest.u64())
                     {
-                        out.responses.push((request_id, Err(error.clone())));
+                        match self.early_commands.contains(&request_id) {
+                            true => push_record(&mut out.propose, kind, |record| record.extend_from_slice(body)),
+                            false => out.responses.push((request_id, Err(error.clone()))),
+                        }
                     }
                 }
                 RecordKind::Sourced => self.sourcing.reject_record(Reader(body), error, out),

@@ -107,6 +107,7 @@ impl<B: BlockStorage> Stream<B> {
             replay: Default::default(),
             must_expire: false,
             running_purge: None,
+            early_commands: Default::default(),
             replaced_config: None,
             has_diverged: false,
             unreported_losses: Default::default(),

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ConsumerConfig, ConsumerState, Effects, StreamConfig};
-use crate::consumer::InitialSeqs;
+use crate::consumer::{EarlyStart, InitialSeqs};
 use crate::encoding::binary::Reader;
 use crate::encoding::is_default;
 use crate::entry::{push_record, RecordKind};
@@ -56,6 +56,9 @@ pub(super) struct CreateConsumer {
     /// Each replica finds them before it applies the command.
     #[serde(skip)]
     pub initial_seqs: InitialSeqs,
+    /// Set if the leader serves the consumer already. From format 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<EarlyStart>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -121,6 +124,11 @@ impl CommandRecord {
             // Writing to a vector cannot fail, and all keys are strings or integers.
             _ = serde_json::to_writer(body, &self.command);
         });
+    }
+
+    /// Returns the name of a record's command without parsing it.
+    pub fn name(body: &[u8]) -> &[u8] {
+        body.get(2 * size_of::<u64>()..).and_then(|json| json.split(|&byte| byte == b'"').nth(1)).unwrap_or_default()
     }
 
     /// Decodes a record, or returns why this release cannot apply it.

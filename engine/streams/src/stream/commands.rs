@@ -127,7 +127,7 @@ impl<B: BlockStorage> Stream<B> {
             Command::Purge { seq, filter, keep } => CommandV1::Purge(Purge { seq, filter, keep }),
             Command::DeleteMessage { seq, no_erase } => CommandV1::DeleteMessage(DeleteMessage { seq, no_erase }),
             Command::CreateConsumer { name, config, created } => {
-                let create = CreateConsumer { name, config, created, initial_seqs: Default::default() };
+                let create = CreateConsumer { name, config, created, initial_seqs: Default::default(), start: None };
                 create.prepare(&mut self.contents, &mut self.env.context(out));
                 CommandV1::CreateConsumer(create)
             }
@@ -157,7 +157,7 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     pub(super) fn apply_command(&mut self, record: CommandRecord, out: &mut Effects) {
-        let is_awaited = record.process_id == self.env.setup().process_id;
+        let is_awaited = !self.confirm_early(&record) && record.process_id == self.env.setup().process_id;
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
         let response = match record.command {
             CommandV1::Update(config) => {

@@ -18,9 +18,7 @@ pub(super) fn pin_reads(command: &CommandV1, contents: &mut Contents<impl BlockS
     };
     let consumers = contents.consumers_mut();
     let time_ns = match command {
-        CommandV1::CreateConsumer(create) if consumers.by_name(create.name.as_bytes()).is_none() => {
-            start_ns(&create.config)
-        }
+        CommandV1::CreateConsumer(create) if consumers.committed(&create.name).is_none() => start_ns(&create.config),
         CommandV1::Reset(reset) if reset.seq > 0 => {
             consumers.by_name(reset.name.as_bytes()).and_then(|consumer| start_ns(&consumer.config))
         }
@@ -37,7 +35,7 @@ pub(super) fn find_initial_seqs(
     ctx: &StreamContext<'_>,
 ) -> Result<(), Unfinished> {
     let CommandV1::CreateConsumer(create) = command else { return Ok(()) };
-    if contents.consumers_mut().by_name(create.name.as_bytes()).is_none() {
+    if create.start.is_none() && contents.consumers().committed(&create.name).is_none() {
         create.initial_seqs = search.advance(&create.config, contents.store(), step, ctx)?;
     }
     Ok(())
@@ -58,7 +56,8 @@ impl CreateConsumer {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
-        let Self { name, config, created, initial_seqs } = self;
+        let Self { name, config, created, initial_seqs, start } = self;
+        let early = contents.consumers_mut().take_early();
         let existing = contents
             .consumers_mut()
             .by_name(name.as_bytes())
@@ -73,10 +72,17 @@ impl CreateConsumer {
             None => {
                 let number = contents.consumers_mut().next_number();
                 let created = if created.is_empty() { format_time(ctx.time_ns) } else { created };
-                let consumer =
+                let mut consumer =
                     Consumer::new((number, name, created), (*config, initial_seqs), contents.store_mut(), ctx);
+                start.inspect(|start| consumer.start_at(start));
+                match early {
+                    Some(early) => consumer.continue_from(early),
+                    None => consumer.set_leader(ctx.is_leader, ctx.setup, ctx.time_ns),
+                }
                 contents.consumers_mut().add(consumer);
-                contents.consumers_mut().set_consumer_leader(number, ctx.is_leader, ctx.setup, ctx.time_ns);
+                if ctx.is_leader {
+                    contents.consumers_mut().wake(number);
+                }
                 number
             }
         };
@@ -210,7 +216,7 @@ impl<B: BlockStorage> Stream<B> {
     }
 }
 
-fn view(
+pub(super) fn view(
     number: u32,
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,

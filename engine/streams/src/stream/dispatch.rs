@@ -145,7 +145,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// A filter would pass over a message whose subject is unknown, so nothing is delivered until that is repaired.
     #[inline]
-    fn may_deliver(&self) -> bool {
+    pub(super) fn may_deliver(&self) -> bool {
         self.leader.may_deliver()
             && !self.is_busy()
             && !self.must_reopen()

@@ -44,6 +44,10 @@ impl LeaderSchedule {
         self.forwards_pulls &= transferring;
     }
 
+    pub(super) fn is_transferring(&self) -> bool {
+        self.transferring
+    }
+
     pub(super) fn set_forwarding_pulls(&mut self, forwards_pulls: bool) {
         self.forwards_pulls = forwards_pulls;
     }

@@ -31,6 +31,7 @@ mod consumer_backups;
 mod consumer_commands;
 mod digest;
 mod dispatch;
+mod early_commands;
 mod environment;
 mod info_template;
 mod initial_config;
@@ -45,6 +46,7 @@ mod replay;
 #[cfg(test)]
 mod tests;
 mod tracing;
+mod waiting;
 
 pub use crate::api::{
     decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
@@ -60,6 +62,7 @@ pub use dispatch::InboundKind;
 pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
 pub use publishing::DueSchedules;
 pub use reads::QueryAnswer;
+pub use waiting::Dependency;
 
 use crate::dead_letters::DeadLetters;
 use crate::entry::{push_record, RecordKind};
@@ -93,6 +96,8 @@ pub struct Stream<B: BlockStorage> {
     /// The configuration before an update whose last steps follow that expiry.
     replaced_config: Option<Box<StreamConfig>>,
     running_purge: Option<commands::RunningPurge>,
+    /// The request IDs of the commands that were answered before their commit, in log order.
+    early_commands: std::collections::VecDeque<u64>,
     has_diverged: bool,
     unreported_losses: SeqSet,
 }

@@ -131,7 +131,7 @@ pub trait WalFiles {
     fn read_payloads(&mut self, name: PayloadFileName, offset: u64, buffer: &mut [u8]) -> Result<(), FileError>;
 
     /// Offers to run a write of about `bytes` in the background. If this returns true, the following writes and syncs
-    /// may only be queued, until `submit_deferred` or `discard_deferred`.
+    /// may only be queued, until `submit_deferred` or `discard_deferred`. It must return true while a submission is running.
     fn defer(&mut self, _bytes: usize) -> bool {
         false
     }
@@ -139,10 +139,16 @@ pub trait WalFiles {
     /// Starts the queued operations. They run in order, up to the first that fails.
     fn submit_deferred(&mut self) {}
 
+    /// Returns how long after the last submission another one may begin beside it, or `None` if none may. It writes
+    /// other sectors, and its sync need not cover the running ones.
+    fn overlap_spacing_ns(&self) -> Option<u64> {
+        None
+    }
+
     /// Drops the queued operations.
     fn discard_deferred(&mut self) {}
 
-    /// Returns the result of the submitted operations once they have ended.
+    /// Returns the result of the oldest submission once it has ended.
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
         Poll::Ready(Ok(()))
     }

@@ -86,6 +86,10 @@ impl WalFiles for MemoryFiles {
         self.is_stalled || self.is_deferred
     }
 
+    fn overlap_spacing_ns(&self) -> Option<u64> {
+        Some(0)
+    }
+
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
         match self.is_stalled {
             true => Poll::Pending,

@@ -5,7 +5,7 @@
 //!  4 u32 body     checksum of the body
 //!  8 u32 prev     header checksum of the previous record, forming a chain
 //! 12 u32 length   body length; the body is zero-padded to a multiple of 8
-//! 16 u32 batch    start offset of this sync batch; all earlier data was already durable
+//! 16 u32 batch    the offset up to which the segment was durable when this write began
 //! 20 u32 group    24 u32 serial   28 u32 kind   32 u64 index   40 u64 term
 //! ```
 
@@ -106,6 +106,11 @@ impl ChecksumSeed {
         let header = bytes.get(..HEADER_BYTES)?;
         (read_u32(header, 0) == self.checksum(offset, &header[4..]))
             .then(|| encoded_size(read_u32(header, 12) as usize))
+    }
+
+    /// Returns whether `bytes` starts with a header that is valid at `offset` and follows the one with this checksum.
+    pub fn continues_chain(self, bytes: &[u8], offset: u32, chain: u32) -> bool {
+        self.verify_header(bytes, offset).is_some() && read_u32(bytes, 8) == chain
     }
 
     /// Decodes the record at the start of `bytes` if it is intact and valid at `offset`.

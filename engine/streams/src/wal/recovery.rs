@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::files::{FileError, WalExtent, WalFiles};
 use super::record::{read_u32, ChecksumSeed, Record, HEADER_BYTES, KIND_END};
-use super::segment::{read_sync_marker, SegmentHeader, PREAMBLE_BYTES};
+use super::segment::{read_sync_marker, SegmentHeader, PREAMBLE_BYTES, SECTOR_BYTES};
 use super::writer::{LogPosition, RecoveredTail, Wal};
 
 /// How far past an unreadable record to search for valid ones. Larger than any single write.
@@ -177,7 +177,7 @@ impl<F: WalFiles> Wal<F> {
                 awaited = None;
             }
             segments.push((*number, read_end));
-            (end.end, end.chain) = (read_end, chain);
+            (end.end, end.chain, end.is_finished) = (read_end, chain, finished);
         }
         awaited.into_iter().for_each(|segment| on_event(missing(segment)));
         if let Some((last, _)) = segments.last() {
@@ -224,6 +224,16 @@ fn read_segment<F: WalFiles>(
             records += 1;
             at += found.size;
             continue;
+        }
+        // A write that began beside the previous one starts in the next sector, and continues the chain.
+        let aligned = at.next_multiple_of(SECTOR_BYTES);
+        let header = reader.read_range(aligned, aligned + HEADER_BYTES)?;
+        if aligned > at && chain.is_some_and(|chain| seed.continues_chain(header, aligned as u32, chain)) {
+            let size = seed.verify_header(header, aligned as u32).unwrap_or(0);
+            if seed.verify(reader.read_range(aligned, aligned + size)?, aligned as u32).is_some() {
+                at = aligned;
+                continue;
+            }
         }
         let (next, was_durable) = find_next_record(reader, seed, at, bounds)?;
         if !was_durable {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::files::{SegmentChange, WalFiles};
 use super::record::{ChecksumSeed, HEADER_BYTES};
-use super::segment::{SegmentHeader, PREAMBLE_BYTES};
+use super::segment::{SegmentHeader, PREAMBLE_BYTES, SECTOR_BYTES};
 use super::writer::{LogPosition, Wal};
 
 /// Bytes read back per call, or one record if that is larger.
@@ -94,11 +94,20 @@ impl<F: WalFiles> Wal<F> {
         let first = seed.verify_header(&self.read_bytes(segment, offset, HEADER_BYTES), offset)?;
         let bytes = self.read_bytes(segment, offset, budget.min((end - offset) as usize).max(first));
         // A record that is damaged or was read only in part is the first one of the next step.
-        let mut at = seed.verify(&bytes, offset)?.size;
-        while let Some(found) = seed.verify(&bytes[at..], offset + at as u32) {
-            at += found.size;
+        let (mut at, mut found) = (offset, seed.verify(&bytes, offset)?);
+        loop {
+            at += found.size as u32;
+            let from = |at: u32| bytes.get((at - offset) as usize..).unwrap_or_default();
+            // Overlapping writes leave the rest of a sector unused.
+            let aligned = at.next_multiple_of(SECTOR_BYTES as u32);
+            if aligned < end && seed.verify_header(from(at), at).is_none() {
+                let header = from(aligned).get(..HEADER_BYTES).map(<[u8]>::to_vec);
+                let header = header.unwrap_or_else(|| self.read_bytes(segment, aligned, HEADER_BYTES));
+                at = if seed.continues_chain(&header, aligned, found.checksum) { aligned } else { at };
+            }
+            let Some(next) = seed.verify(from(at), at) else { return Some(at) };
+            found = next;
         }
-        Some(offset + at as u32)
     }
 
     fn read_bytes(&mut self, segment: u64, offset: u32, length: usize) -> Vec<u8> {

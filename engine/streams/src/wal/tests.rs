@@ -258,3 +258,54 @@ fn busy_wal_notices_an_older_copy() {
     write(&mut wal, 122, 122).unwrap();
     assert_eq!(Vec::from_iter(wal.find_damage()), [3]);
 }
+
+/// Writes record 1, and has records 2 to 4 in flight together.
+fn wal_with_overlapping_writes(files: &MemoryFiles) -> (Wal<MemoryFiles>, [LogPosition; 3]) {
+    let mut wal = wal_with_records(files, 1);
+    wal.allow_overlap(true);
+    wal.files().is_deferred = true;
+    let positions = [2, 3, 4].map(|index| write(&mut wal, index, index).unwrap());
+    assert!(wal.overlap_due_ns(1000).is_some() && wal.overlap_due_ns(SEGMENT_BYTES as usize).is_none());
+    (wal, positions)
+}
+
+#[test]
+fn overlapping_writes_share_no_sector_and_their_gaps_are_no_damage() {
+    let files = MemoryFiles::default();
+    let (mut wal, positions) = wal_with_overlapping_writes(&files);
+    assert_eq!(positions.map(|at| at.offset as usize - PREAMBLE_BYTES), [1000, SECTOR_BYTES, 2 * SECTOR_BYTES]);
+    for position in positions {
+        assert_eq!(wal.poll(5), std::task::Poll::Ready(Some(Ok(position))));
+    }
+    files.changes.lock().unwrap().push((positions[0].segment, SegmentChange::Touched));
+    assert!((0..4).all(|_| wal.find_damage().is_empty()));
+    assert_eq!(open(&files).1, Recovered { indexes: vec![1, 2, 3, 4], ..Recovered::default() });
+}
+
+#[test]
+fn missing_write_is_not_taken_for_a_gap() {
+    for was_durable in [false, true] {
+        let files = MemoryFiles::default();
+        let (mut wal, [first, ..]) = wal_with_overlapping_writes(&files);
+        if was_durable {
+            (0..3).for_each(|_| _ = wal.poll(5));
+            wal.sync_and_mark(6);
+        }
+        files.modify(first.segment, |bytes| bytes[first.offset as usize..][..1000].fill(0));
+        let Recovered { indexes, corrupt, .. } = open(&files).1;
+        assert_eq!((indexes, corrupt.len()), if was_durable { (vec![1, 3, 4], 1) } else { (vec![1], 0) });
+    }
+}
+
+#[test]
+fn failed_write_takes_the_later_ones_with_it() {
+    let files = MemoryFiles::default();
+    let mut wal = wal_with_overlapping_writes(&files).0;
+    let results = [true, false, false].map(|is_full| {
+        files.set_full(is_full);
+        wal.poll(5)
+    });
+    assert_eq!(results, [None, None, Some(Err(FileError::Full))].map(std::task::Poll::Ready));
+    write(&mut wal, 9, 1 << 40).unwrap();
+    assert_eq!(open(&files).1, Recovered { indexes: vec![1, 9], ..Recovered::default() });
+}

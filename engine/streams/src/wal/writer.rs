@@ -1,15 +1,17 @@
 //! The WAL writer: buffers records and makes them durable with one fsync (group commit).
 
+mod flight;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::Poll;
 
+use self::flight::Flight;
 use super::files::{FileError, WalExtent, WalFiles};
 use super::payloads::{self, PayloadFile, PayloadRef};
 use super::pending::PendingRecords;
 use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
 use super::scrub::Scrub;
-use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES};
+use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES, SECTOR_BYTES};
 use crate::formats::PayloadFileName;
 
 /// Maximum delay before a sync marker records how much of the segment is durable.
@@ -53,13 +55,6 @@ struct Written {
     is_synced: bool,
 }
 
-/// What the storage is writing in the background.
-#[derive(Debug, Clone, Copy)]
-enum InFlight {
-    Records(Written),
-    SyncMarker,
-}
-
 /// The write-ahead log shared by all Raft groups of a process.
 #[derive(Debug)]
 pub struct Wal<F> {
@@ -81,9 +76,9 @@ pub struct Wal<F> {
     chain: u32,
     /// Maximum fsync delay.
     sync_interval_ns: u64,
-    /// The last segment accepts no more records: it is from an earlier run, or a write failed or is in flight.
+    /// The last segment accepts no more records: it is from an earlier run, or a write failed.
     closed: bool,
-    in_flight: Option<InFlight>,
+    flight: Flight,
     /// The next sync starts a new segment, even without records.
     rotate_pending: bool,
     /// Encoded records not yet written.
@@ -99,6 +94,8 @@ pub struct Wal<F> {
     markers_written: u32,
     /// The WAL has been closed cleanly.
     finished: bool,
+    /// So was that of the previous run.
+    was_finished: bool,
     marked: u32,
     marked_ns: u64,
     synced_ns: u64,
@@ -116,6 +113,7 @@ pub(super) struct RecoveredTail {
     pub highest_segment: u64,
     pub end: u32,
     pub chain: u32,
+    pub is_finished: bool,
 }
 
 impl<F: WalFiles> Wal<F> {
@@ -139,7 +137,7 @@ impl<F: WalFiles> Wal<F> {
             sync_interval_ns: 0,
             chain: end.chain,
             closed: true,
-            in_flight: None,
+            flight: Flight::default(),
             rotate_pending: false,
             pending: PendingRecords::default(),
             pending_payloads: Vec::new(),
@@ -148,6 +146,7 @@ impl<F: WalFiles> Wal<F> {
             failed_bytes: 0,
             markers_written: 0,
             finished: false,
+            was_finished: end.is_finished,
             marked: end.end,
             marked_ns: 0,
             synced_ns: 0,
@@ -161,6 +160,11 @@ impl<F: WalFiles> Wal<F> {
     /// Allows fsync to be delayed this long. A power failure can then lose acknowledged writes.
     pub fn set_sync_interval(&mut self, sync_interval_ns: u64) {
         self.sync_interval_ns = sync_interval_ns;
+    }
+
+    /// Returns whether the previous run closed the WAL cleanly, so that all of its records are durable.
+    pub fn was_finished(&self) -> bool {
+        self.was_finished
     }
 
     /// Returns the random ID chosen when the WAL was created.
@@ -184,7 +188,10 @@ impl<F: WalFiles> Wal<F> {
 
     /// Returns whether the next sync can write payload files. After a failure it must need no more than reserved space.
     pub fn accepts_payloads(&self) -> bool {
-        self.sync_interval_ns == 0 && self.space_error().is_none() && self.files.accepts_payloads()
+        self.sync_interval_ns == 0
+            && self.space_error().is_none()
+            && !self.is_writing()
+            && self.files.accepts_payloads()
     }
 
     /// Adds a payload file to the next sync, and returns its number within the segment that `sync` will return.
@@ -209,6 +216,11 @@ impl<F: WalFiles> Wal<F> {
     /// Whether there is something to sync.
     pub fn is_pending(&self) -> bool {
         !self.pending.is_empty() || self.rotate_pending
+    }
+
+    /// Returns the size of the buffered records.
+    pub fn pending_bytes(&self) -> usize {
+        self.pending.len()
     }
 
     /// Returns whether a write failed and the retry is not yet due.
@@ -237,7 +249,8 @@ impl<F: WalFiles> Wal<F> {
     /// On error the buffered records are discarded; append them again once `is_backing_off` is false. `must_sync`
     /// forces an fsync regardless of the sync interval.
     ///
-    /// If `is_writing` is true afterwards, the records are durable only once `poll` says so. Until then, append none.
+    /// If `is_writing` is true afterwards, the records are durable only once `poll` says so. Until then, append only
+    /// what `overlap_due_ns` permits.
     pub fn sync(
         &mut self,
         now_ns: u64,
@@ -251,13 +264,16 @@ impl<F: WalFiles> Wal<F> {
         self.pending_payloads.clear();
         match written {
             Ok(written) if is_deferred => {
-                self.submit(InFlight::Records(written));
+                self.submit(Some(written), now_ns);
                 Ok(written.position)
             }
             Ok(written) => Ok(self.on_written(written, now_ns)),
             Err(fault) => {
                 self.files.discard_deferred();
-                Err(self.on_failed(fault, bytes, now_ns))
+                match self.is_writing() {
+                    true => Err(self.flight.fail(fault)),
+                    false => Err(self.on_failed(fault, bytes, now_ns)),
+                }
             }
         }
     }
@@ -266,46 +282,8 @@ impl<F: WalFiles> Wal<F> {
         self.pending_payloads.iter().map(|file| file.content.len()).sum()
     }
 
-    /// Returns whether the storage is writing in the background.
-    pub fn is_writing(&self) -> bool {
-        self.in_flight.is_some()
-    }
-
-    /// Returns the size of the records that are being written in the background.
-    pub fn writing_bytes(&self) -> usize {
-        match &self.in_flight {
-            Some(InFlight::Records(written)) => written.bytes as usize + written.payload_bytes,
-            _ => 0,
-        }
-    }
-
-    /// Completes the background write if it has ended. If it was a `sync`, the result is that of the `sync`.
-    pub fn poll(&mut self, now_ns: u64) -> Poll<Option<Result<LogPosition, FileError>>> {
-        let result = std::task::ready!(self.files.poll_deferred());
-        Poll::Ready(match (self.in_flight.take(), result) {
-            (Some(InFlight::Records(written)), Ok(())) => Some(Ok(self.on_written(written, now_ns))),
-            (Some(InFlight::Records(written)), Err(fault)) => {
-                Some(Err(self.on_failed(fault, written.bytes as usize, now_ns)))
-            }
-            (Some(InFlight::SyncMarker), result) => {
-                self.closed = result.is_err();
-                None
-            }
-            (None, _) => None,
-        })
-    }
-
-    fn defer(&mut self, bytes: usize) -> bool {
-        self.sync_interval_ns == 0 && self.fault.is_none() && self.files.defer(bytes)
-    }
-
-    fn submit(&mut self, in_flight: InFlight) {
-        self.files.submit_deferred();
-        (self.in_flight, self.closed) = (Some(in_flight), true);
-    }
-
     fn on_written(&mut self, written: Written, now_ns: u64) -> LogPosition {
-        (self.fault, self.failed_bytes, self.closed) = (None, 0, false);
+        (self.fault, self.failed_bytes) = (None, 0);
         (self.chain, self.end) = (written.chain, written.position.offset + written.bytes);
         self.payload_bytes += written.payload_bytes as u64;
         if written.is_synced {
@@ -352,9 +330,10 @@ impl<F: WalFiles> Wal<F> {
             self.begin_segment(table_bytes.len() + needed)?;
         }
         let number = self.segments.back().map_or(0, |segment| segment.number);
-        let (seed, start) = (ChecksumSeed::new(self.id, number), self.end);
+        let (seed, start) = (ChecksumSeed::new(self.id, number), self.next_offset());
+        let chain = self.flight.newest().map_or(self.chain, |written| written.chain);
         let after_table = start + table_bytes.len() as u32;
-        let chain = seed.write_checksums(&mut table_bytes, start, self.durable_end, self.chain);
+        let chain = seed.write_checksums(&mut table_bytes, start, self.durable_end, chain);
         let chain = self.pending.write_checksums(seed, after_table, self.durable_end, chain);
         // A failure from here on leaves the segment in an unknown state.
         self.closed = true;
@@ -373,13 +352,20 @@ impl<F: WalFiles> Wal<F> {
         if sync_now {
             self.files.sync(number)?;
         }
+        self.closed = false;
         let position = LogPosition { segment: number, offset: after_table };
         let (bytes, payload_bytes) = (self.pending.len() as u32, self.pending_payload_bytes());
         Ok(Written { position, bytes, payload_bytes, chain, is_synced: sync_now })
     }
 
+    /// Returns where the next write starts. It shares no sector with one in flight, because they may land in any order.
+    fn next_offset(&self) -> u32 {
+        let end_of = |written: Written| (written.position.offset + written.bytes).next_multiple_of(SECTOR_BYTES as u32);
+        self.flight.newest().map_or(self.end, end_of)
+    }
+
     fn has_room(&mut self, bytes: usize) -> bool {
-        let (number, end) = (self.before_newest(0).unwrap_or(0), u64::from(self.end));
+        let (number, end) = (self.before_newest(0).unwrap_or(0), u64::from(self.next_offset()));
         end + self.payload_bytes + bytes as u64 <= self.capacity && self.files.has_room(number, end, bytes)
     }
 
@@ -460,7 +446,7 @@ impl<F: WalFiles> Wal<F> {
             let is_deferred = self.defer(0);
             self.sync_and_mark(now_ns);
             match is_deferred && !self.closed {
-                true => self.submit(InFlight::SyncMarker),
+                true => self.submit(None, now_ns),
                 false => self.files.discard_deferred(),
             }
         }
@@ -492,7 +478,7 @@ impl<F: WalFiles> Wal<F> {
 
     /// Fsyncs all written data and writes a sync marker.
     pub fn sync_and_mark(&mut self, now_ns: u64) {
-        if self.closed {
+        if self.closed || self.is_writing() {
             return;
         }
         let number = self.segments.back().map_or(0, |segment| segment.number);
@@ -512,7 +498,8 @@ impl<F: WalFiles> Wal<F> {
 
     /// Returns when `maintain` must write a sync marker.
     pub fn marker_due_ns(&self) -> Option<u64> {
-        (!self.closed && self.end > self.marked).then_some(self.synced_ns + SYNC_MARKER_NS.max(self.sync_interval_ns))
+        (!self.closed && !self.is_writing() && self.end > self.marked)
+            .then_some(self.synced_ns + SYNC_MARKER_NS.max(self.sync_interval_ns))
     }
 
     fn write_sync_marker(&mut self, now_ns: u64) -> Result<(), FileError> {

@@ -36,6 +36,7 @@ from services.jetstream_node.schema.stream_config import StreamConfig, StreamCon
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.sources import list_sources
@@ -159,9 +160,13 @@ class StreamHandlers:
 
     def _normalize(self, account: Account, params: bodies.StreamConfigRequest) -> StreamConfig:
         """Validate a request. The result depends on other streams, so the caller must hold the assigner's lock."""
-        return validation.normalize_config(
+        config = validation.normalize_config(
             params.to_config(), limits=self._settings.options.limits, pedantic=params.pedantic, account=account
         )
+        if not self._settings.allows_sync_intervals:
+            existing = account.streams.get(config.name)
+            refuse_new_sync_interval(config, old=existing.config if existing else None)
+        return config
 
     async def update(self, request: Request) -> StreamInfo:
         """Replace a stream's configuration."""

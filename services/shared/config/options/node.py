@@ -120,6 +120,10 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """The accounts whose stream reads obey their users' subscribe permissions."""
     backup_grant: BackupGrant = "none"
     """What the system account may do with the streams of all accounts. `restore` includes `read`."""
+    stream_sync_intervals: bool = True
+    """Streams may choose to acknowledge messages before they are synced."""
+    local_reads: bool = False
+    """A replica answers gets without asking the others, unless the stream chooses otherwise."""
 
     __repr__ = repr_without("client_token")
 

@@ -254,6 +254,8 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet console", lambda options: repr(options.fleet.console)),
     ("fleet log_format", lambda options: options.fleet.log_format),
     ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
+    ("fleet stream_sync_intervals", lambda options: _format_bool(options.fleet.stream_sync_intervals)),
+    ("fleet local_reads", lambda options: _format_bool(options.fleet.local_reads)),
     ("fleet account_server", _account_server),
     ("fleet data_dir", lambda options: options.fleet.data_dir),
 )

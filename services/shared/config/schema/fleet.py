@@ -147,6 +147,8 @@ _RULES: Final = table(
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),
     ("auto_finalize", "auto_finalize", boolean),
+    ("stream_sync_intervals", "stream_sync_intervals", boolean),
+    ("local_reads", "local_reads", boolean),
     ("reload_certificates", "reload_certificates", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("restrict_reads", "restrict_reads", _account_names),

@@ -41,6 +41,8 @@ class Choice(Struct, frozen=True, eq=False):
 
 Always: TypeAlias = Annotated[T, "always"]
 """A field that is encoded despite `omit_defaults`."""
+OmitDefault: TypeAlias = Annotated[T, "omit"]
+"""A field that is left out at its default, in a struct without `omit_defaults`."""
 Inline: TypeAlias = Annotated[T, "inline"]
 """The only field of a tagged struct, encoded directly under the tag."""
 Int32: TypeAlias = Annotated[int, GoType("int32")]
@@ -79,7 +81,7 @@ def list_fields(kind: Any) -> tuple[Field, ...]:
             continue
         markers = getattr(info.type, "__metadata__", ())
         omitted: object = msgspec.NODEFAULT
-        if kind.__struct_config__.omit_defaults and "always" not in markers:
+        if "omit" in markers or (kind.__struct_config__.omit_defaults and "always" not in markers):
             omitted = info.default if info.default_factory is msgspec.NODEFAULT else info.default_factory()
         fields.append(Field(info.name, info.encode_name, info.type, omitted, "inline" in markers))
     return tuple(fields)

@@ -142,6 +142,12 @@ impl SegmentOutput {
         Arc::clone(&self.file)
     }
 
+    /// Returns whether writes bypass the page cache.
+    pub(super) fn is_direct(&self) -> bool {
+        // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
+        unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_GETFL) }.max(0) & libc::O_DIRECT != 0
+    }
+
     /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
     pub(super) fn write(&mut self, offset: u64, parts: &[Part<'_>]) -> io::Result<Operation> {
         let before = match offset % BLOCK_BYTES as u64 {

@@ -200,7 +200,8 @@ fn entries_with_impossible_terms_are_ignored() {
         follower.with_replica(GROUP, now_ns, |replica, ctx| {
             let (prev, term) = (replica.log.last_index(), replica.term);
             let entries = vec![Entry { term: entry_term, entry_type: EntryType::Noop, data: Default::default() }];
-            let append = Append { prev, prev_term: term, commit: 0, matched: 0, min_matched: 0, round: 0, entries };
+            let append =
+                Append { sync: None, prev, prev_term: term, commit: 0, matched: 0, min_matched: 0, round: 0, entries };
             replica.step(Envelope { group: GROUP, from, to: replica.me, term, message: Message::Append(append) }, ctx);
             assert_eq!(replica.log.last_index(), prev);
         });

@@ -155,7 +155,7 @@ fn queries() {
 
 #[test]
 fn removals() {
-    let updates = [json!({"max_age": 1000 * SECOND}), json!({"max_msgs": 1000})];
+    let updates = [json!({"max_age": 1000 * SECOND}), json!({"max_msgs": 1000}), json!({"max_msgs_per_subject": 9})];
     let purges = [json!({"purge": {"seq": 2000}}), json!({"purge": {"filter": "a.3.*"}})];
     for command in updates.map(|change| json!({"update": {"config": config(change)}})).into_iter().chain(purges) {
         check(&command.to_string(), |leader| {

@@ -6,6 +6,7 @@ mod cold_reads;
 mod consumer_properties;
 mod consumers;
 mod dead_letters;
+mod early_commands;
 mod holds;
 mod key_order;
 mod long_reads;

@@ -1,0 +1,1 @@
+"""The benchmark of everyday operations on a cloud's disk and network."""

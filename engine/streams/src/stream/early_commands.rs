@@ -1,0 +1,85 @@
+//! Creates and deletes watchers without waiting for the log (ADR-0065).
+//!
+//! The leader responds at once, and proposes the command as usual. If the command is lost, the client replaces the
+//! watcher that is gone, and one that has returned expires.
+
+use super::command_records::{CommandRecord, CommandV1, CreateConsumer, DeleteConsumer};
+use super::consumer_commands::view;
+use super::Stream;
+use crate::api::{Command, CommandReply, Effects, Retention, StreamContext};
+use crate::consumer::{Consumer, InitialSearch};
+use crate::formats::Format;
+use crate::store::BlockStorage;
+
+/// With more of them uncommitted, the log has stalled, and further commands wait for it.
+const EARLY_COMMANDS_MAX: usize = 1024;
+
+impl<B: BlockStorage> Stream<B> {
+    /// Returns whether the stream has a consumer of this name that is a watcher or an ordered consumer.
+    pub fn is_watcher(&self, name: &str) -> bool {
+        self.contents.consumers().find(name).is_some_and(|consumer| consumer.config.is_watcher())
+    }
+
+    /// Like `submit_command`, but responds at once. Returns false and does nothing if the command must wait for the log.
+    /// No command of `submit_command` may be pending, because it could change the result.
+    pub fn submit_early(&mut self, command: &Command, request_id: u64, now_ns: i64, out: &mut Effects) -> bool {
+        let is_possible = self.format() >= Format::V8
+            // The initial configuration is applied, and consumers do not decide which messages the stream keeps.
+            && self.env.time_ns() > i64::MIN
+            && self.config().retention == Retention::Limits
+            && self.early_commands.len() < EARLY_COMMANDS_MAX
+            && self.backlog_bytes() == 0
+            && self.may_deliver();
+        let (command, reply) = match command {
+            _ if !is_possible => return false,
+            Command::DeleteConsumer { name } if self.is_watcher(name) => {
+                (CommandV1::DeleteConsumer(DeleteConsumer { name: name.clone() }), CommandReply::Done(()))
+            }
+            Command::CreateConsumer { name, config, created } if config.can_start_early() => {
+                let (name, config, created) = (name.clone(), config.clone(), created.clone());
+                let mut create =
+                    CreateConsumer { name, config, created, initial_seqs: Default::default(), start: None };
+                let Some(reply) = self.create_early(&mut create, now_ns, out) else { return false };
+                (CommandV1::CreateConsumer(create), reply)
+            }
+            _ => return false,
+        };
+        self.early_commands.push_back(request_id);
+        CommandRecord { process_id: self.env.setup().process_id, request_id, command }.propose(out);
+        out.responses.push((request_id, Ok(reply)));
+        true
+    }
+
+    fn create_early(&mut self, create: &mut CreateConsumer, now_ns: i64, out: &mut Effects) -> Option<CommandReply> {
+        if self.contents.consumers().find(&create.name).is_some() {
+            return None;
+        }
+        let (step, contents) = (self.begin_read(), &mut self.contents);
+        let ctx = &mut StreamContext { time_ns: now_ns, ..self.env.context(out) };
+        let initial_seqs = InitialSearch::default().advance(&create.config, contents.store(), step, ctx).ok()?;
+        let identity = (0, create.name.clone(), create.created.clone());
+        let consumer = Consumer::new(identity, ((*create.config).clone(), initial_seqs), contents.store_mut(), ctx);
+        contents.store().check_index().ok()?;
+        create.start = Some(consumer.early_start()?);
+        let number = contents.consumers_mut().add_early(consumer);
+        contents.consumers_mut().set_consumer_leader(number, true, ctx.setup, now_ns);
+        view(number, contents, ctx).map(CommandReply::CreateConsumer).ok()
+    }
+
+    /// Returns whether a committed command is the next early one. Any other shows that a new leader has replaced them.
+    pub(super) fn confirm_early(&mut self, record: &CommandRecord) -> bool {
+        let is_own = record.process_id == self.env.setup().process_id;
+        let is_next =
+            self.early_commands.pop_front().is_some_and(|request_id| is_own && request_id == record.request_id);
+        if !is_next {
+            self.forget_early();
+        }
+        is_next
+    }
+
+    /// Undoes the early commands that are not committed. Call when the replica has lost its leadership.
+    pub fn forget_early(&mut self) {
+        self.early_commands.clear();
+        self.contents.consumers_mut().drop_early();
+    }
+}

@@ -1,0 +1,50 @@
+"""The settings with which a stream chooses its guarantees for writes and reads (ADR-0031, ADR-0065)."""
+
+from __future__ import annotations
+
+from services.jetstream_node.schema.errors import invalid_stream
+from services.jetstream_node.schema.metadata_keys import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.streams.staging import is_staged
+from services.shared.config.units import DurationError, parse_duration_ns
+
+
+def allows_stale_reads(config: StreamConfig) -> bool:
+    """Return whether a leaderless replica or a mirror may answer for the stream."""
+    return config.metadata.get(STALE_READS_KEY) != "deny"
+
+
+def check_guarantees(config: StreamConfig) -> None:
+    """Raise ApiError if a key has an unknown value or contradicts another."""
+    metadata = config.metadata
+    if metadata.get(STALE_READS_KEY, "allow") not in ("allow", "deny"):
+        raise invalid_stream(f'metadata "{STALE_READS_KEY}" must be "allow" or "deny"')
+    if metadata.get(READS_KEY, "local") not in ("local", "linearizable"):
+        raise invalid_stream(f'metadata "{READS_KEY}" must be "local" or "linearizable"')
+    if metadata.get(READS_KEY) == "local" and not allows_stale_reads(config):
+        raise invalid_stream(f'metadata "{READS_KEY}" cannot be "local" while "{STALE_READS_KEY}" is "deny"')
+    if _parse_interval_ns(metadata.get(SYNC_INTERVAL_KEY, "0")) < 0:
+        raise invalid_stream(f'metadata "{SYNC_INTERVAL_KEY}" must be a duration such as "100ms", or "0" for none')
+
+
+def refuse_new_sync_interval(config: StreamConfig, *, old: StreamConfig | None) -> None:
+    """Raise ApiError if a stream gains a sync interval. One that has it already can still be updated or restored."""
+    if _has_sync_interval(config) and not (_has_sync_interval(old) if old else is_staged(config)):
+        raise invalid_stream(
+            f'persist_mode "async" and metadata "{SYNC_INTERVAL_KEY}" are forbidden by '
+            "`fleet { stream_sync_intervals: false }`"
+        )
+
+
+def _has_sync_interval(config: StreamConfig) -> bool:
+    if (chosen := config.metadata.get(SYNC_INTERVAL_KEY)) is not None:
+        return _parse_interval_ns(chosen) > 0
+    return config.persist_mode == "async"
+
+
+def _parse_interval_ns(text: str) -> int:
+    """Return a negative number for an invalid interval."""
+    try:
+        return parse_duration_ns(text)
+    except DurationError:
+        return -1
