@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import re
 import time
 from contextlib import suppress
 from typing import NamedTuple
@@ -121,6 +122,20 @@ async def test_sync_intervals_lose_only_their_last_moments(node_setting, tmp_pat
         for stream, messages in kept.items():
             assert not messages or await find_lost(cluster, stream, messages) == []
         print(f"{cycles(2)} faults; kept: { {stream: len(each) for stream, each in kept.items()} }; lost: {losses}")
+
+
+async def test_crash_is_logged_for_an_only_replica_with_an_interval(tmp_path):
+    async with jetstream_cluster(tmp_path, more='http: "127.0.0.1:-1"') as cluster:
+        async with cluster.client("n1") as js:
+            for stream, config in STREAMS.items():
+                await js.create_stream_when_ready(stream, **config)
+                await js.wait_for_stream_interest(f"{stream}.a")
+                await js.publish(f"{stream}.a")
+        await cluster.kill(*cluster.names)
+        await cluster.start(*cluster.names)
+        await wait_healthy(cluster)
+        logs = "".join(server.log_text() for server in cluster.servers.values())
+        assert re.findall(r"> (\w+)' may have lost its last acknowledged messages", logs) == ["ASYNC1"]
 
 
 async def test_clean_stop_of_all_nodes_loses_nothing_and_needs_only_a_quorum_afterwards(tmp_path):

@@ -694,6 +694,7 @@ impl ToPy for stream_events::Incident {
 impl ToPy for stream_events::IncidentKind {
     fn to_py<'py>(&self, py: Python<'py>) -> Converted<'py> { match self {
         Self::Recovered => "recovered".to_py(py),
+        Self::UnsyncedTail => "unsynced_tail".to_py(py),
         Self::Diverged => "diverged".to_py(py),
         Self::Quarantined => "quarantined".to_py(py),
         Self::ReplicasDiffer => "replicas_differ".to_py(py),

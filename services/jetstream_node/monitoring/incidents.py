@@ -119,6 +119,12 @@ class IncidentReporter:
                     f"{incident.reason}. Run the release of the other nodes, or the one that wrote the store",
                     about,
                 )
+            case "unsynced_tail":
+                self._log.warn(
+                    f"JetStream {name} may have lost its last acknowledged messages: "
+                    "it has a sync interval, and the node was not stopped cleanly",
+                    about,
+                )
             case "recovered":
                 self._recoveries += 1
                 source = f"the best remaining copy, at entry {incident.last}" if incident.last else "an empty copy"

@@ -12,6 +12,7 @@ from services.shared.engine.queries import ApiError
 
 IncidentKind: TypeAlias = Literal[
     "recovered",
+    "unsynced_tail",
     "diverged",
     "quarantined",
     "replicas_differ",
@@ -28,6 +29,7 @@ IncidentKind: TypeAlias = Literal[
 """The type of an incident. Each names the fields that it sets.
 
 - `recovered`: The group has resumed from this replica, whose log ends at `last`. Entries from `index` on are lost.
+- `unsynced_tail`: The only replica had a sync interval when the node stopped uncleanly.
 - `diverged`: This replica of the meta group has another history than the leader.
 - `quarantined`: Files were set aside in `path`, for this `reason`.
 - `replicas_differ`: The replicas have different content at `index`.

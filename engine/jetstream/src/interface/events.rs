@@ -54,6 +54,8 @@ pub enum RoleName {
 pub enum IncidentKind {
     /// The group has resumed from this replica, whose log ends at `last`. Entries from `index` on are lost.
     Recovered,
+    /// The only replica had a sync interval when the node stopped uncleanly.
+    UnsyncedTail,
     /// This replica of the meta group has another history than the leader.
     Diverged,
     /// Files were set aside in `path`, for this `reason`.

@@ -56,9 +56,6 @@ pub(crate) fn describe_corruption(notice: &Notice) -> Option<String> {
             format!("entries of group {group} from {first} on may be lost")
         }
         Notice::EntriesLost { group, first, last } => format!("entries {first} to {last} of group {group} are lost"),
-        Notice::UnsyncedTail { group } => {
-            format!("group {group} has a sync interval and was not stopped cleanly, so the local replica may lack its last messages")
-        }
         Notice::Fenced { group } => {
             format!("local replica of group {group} is damaged and will be rebuilt from its peers")
         }

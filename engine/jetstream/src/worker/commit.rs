@@ -183,6 +183,7 @@ impl StreamWorker {
             Notice::Recovered { group, last } => {
                 self.events.report_incident(group, Incident { last, ..IncidentKind::Recovered.bare() })
             }
+            Notice::UnsyncedTail { group } => self.lifecycle.mark_unsynced(group),
             Notice::Diverged { group: META } => self.events.report_incident(META, IncidentKind::Diverged.bare()),
             Notice::Diverged { group } => {
                 self.lifecycle.mark_diverged(group);

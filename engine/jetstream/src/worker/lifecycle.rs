@@ -55,6 +55,8 @@ pub(super) struct Lifecycle {
     dirs: StreamDirs,
     /// Stream groups recovered from the WAL that have not been opened yet.
     recovered: BTreeSet<u32>,
+    /// Those of them that may have lost acknowledged entries, because they had a sync interval.
+    unsynced: BTreeSet<u32>,
     /// Diverged streams that could not be quarantined yet.
     diverged: BTreeSet<u32>,
     /// Group and request IDs of removed streams whose files are not yet deleted.
@@ -98,8 +100,18 @@ pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
 
 impl Lifecycle {
     pub(super) fn new(dirs: StreamDirs, recovered: BTreeSet<u32>, clock: Clock, events: Arc<EventQueue>) -> Self {
-        let (diverged, removed) = Default::default();
-        Self { dirs, recovered, diverged, removed, awaits_writes: false, are_dirs_synced: false, clock, events }
+        let (unsynced, diverged, removed) = Default::default();
+        Self {
+            dirs,
+            recovered,
+            unsynced,
+            diverged,
+            removed,
+            awaits_writes: false,
+            are_dirs_synced: false,
+            clock,
+            events,
+        }
     }
 
     /// Returns true once every stream in the WAL has been opened or removed.
@@ -109,6 +121,10 @@ impl Lifecycle {
 
     pub(super) fn has_diverged(&self) -> bool {
         !self.diverged.is_empty()
+    }
+
+    pub(super) fn mark_unsynced(&mut self, group: u32) {
+        self.unsynced.insert(group);
     }
 
     pub(super) fn mark_diverged(&mut self, group: u32) {
@@ -186,6 +202,10 @@ impl Lifecycle {
         let is_erasing = stream.store().is_erasing();
         replicas.insert(group, Replica::new(stream));
         self.recovered.remove(&group);
+        // A group with peers reports a recovery if no quorum of them has kept its entries.
+        if self.unsynced.remove(&group) && !has_peers {
+            self.events.report_incident(group, IncidentKind::UnsyncedTail.bare());
+        }
         if !has_peers {
             let lacks_entries = match logged {
                 // The only replica has lost its WAL, or its whole disk.
