@@ -99,12 +99,12 @@ class StreamLifecycle:
 
     # Streams.
 
-    async def serve(self, account: Account, stream: Stream) -> None:
+    async def serve(self, account: Account, stream: Stream, *, may_have_consumers: bool = True) -> None:
         """Subscribe to a stream's subjects and load its consumers after becoming its leader.
 
         The stream accepts messages while thousands of consumers are still being loaded.
         """
-        page = await self._query_consumers(stream, after="")
+        page = await self._query_consumers(stream, after="") if may_have_consumers else []
         stream_subscriptions = set(iter_stream_subscriptions(account, stream))
         stream_subscriptions.update(self._dead_letters.subscriptions(account, stream))
         self._served[stream.group] = account, stream, stream_subscriptions

@@ -39,6 +39,7 @@ RETRY_S: Final = 0.25
 """Delay before retrying a step that failed because of a leader change."""
 REOPEN_S: Final = 5.0
 """Delay before reopening a stream that failed for lack of disk space or file descriptors."""
+FIRST_TERM: Final = 1
 
 
 class Coordinator(Protocol):
@@ -124,7 +125,9 @@ class Reconciler:
         if assignment is None:
             return
         if change.is_creation:
-            self._get_replica(assignment.group).version = assignment.version
+            replica = self._get_replica(assignment.group)
+            replica.version = assignment.version
+            replica.is_new = self.is_running and not (replica.on_disk or assignment.restorer)
         if change.before is not None and self._leaders.local_id in change.before.hosts:
             self._get_replica(assignment.group).on_disk = True
             if assignment.hosts != change.before.hosts:
@@ -366,8 +369,10 @@ class Reconciler:
                 await self._configure(replica, assignment)
             case Step.SERVE:
                 account, stream = self._registry.by_group[group]
-                replica.lost_leadership = False
-                await self._lifecycle.serve(account, stream)
+                # Only an earlier leader can have created consumers, and the first term has none before it.
+                may_have_consumers = not replica.is_new or self._leaders.term(group) > FIRST_TERM
+                replica.lost_leadership = replica.is_new = False
+                await self._lifecycle.serve(account, stream, may_have_consumers=may_have_consumers)
                 replica.is_serving = True
                 self._update_direct_gets(group, replica)
                 if not replica.lost_leadership:

@@ -37,6 +37,7 @@ class ReplicaState:
         "caught_up_term",
         "completed_move",
         "is_leader",
+        "is_new",
         "is_open",
         "is_readable",
         "is_serving",
@@ -50,6 +51,8 @@ class ReplicaState:
     def __init__(self) -> None:
         self.on_disk = False
         """Whether the stream may have files on disk."""
+        self.is_new = False
+        """The stream was created empty while this process ran, and this node has not served it yet."""
         self.is_open = False
         self.open_error = ""
         """The error from the last failed attempt to open the stream."""

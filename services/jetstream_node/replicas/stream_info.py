@@ -25,7 +25,7 @@ from services.shared.engine.operations import GroupStatus, RaftStatus
 from services.shared.engine.queries import ConsumerView, StreamState
 from services.shared.wire.times import ZERO_TIME
 
-_EMPTY_STATE: Final = StreamState(
+EMPTY_STATE: Final = StreamState(
     messages=0, bytes=0, first_seq=0, first_ts=ZERO_TIME, last_seq=0, last_ts=ZERO_TIME, consumer_count=0
 )
 
@@ -140,5 +140,5 @@ class InfoBuilder:
         """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""
         cluster = None if self.context is None else build_offline_info(self.context, stream.assignment.peers)
         return StreamInfo(
-            config=stream.encoded_config, created=stream.created, state=_EMPTY_STATE, cluster=cluster, ts=now
+            config=stream.encoded_config, created=stream.created, state=EMPTY_STATE, cluster=cluster, ts=now
         )

@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 from services.jetstream_node.backup.consumers import CreateStep
 from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.meta.formats import check_consumer_format
-from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
@@ -89,8 +89,8 @@ class RpcHandlers:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         stream = registered[1]
         match call:
-            case messages.GetInfo(now, versions):
-                state = (await self._store.query(group, queries.InfoRequest())).state
+            case messages.GetInfo(now, versions, is_unused):
+                state = EMPTY_STATE if is_unused else (await self._store.query(group, queries.InfoRequest())).state
                 return await self._info_builder.stream_info(stream, state, now=now, versions=versions)
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)

@@ -85,6 +85,8 @@ class GetInfo(Rpc[StreamInfo], frozen=True, tag="describe"):
 
     now: str
     versions: bool
+    is_unused: bool = False
+    """Describe the stream as it was created, without messages or consumers. Release 1.0.0 ignores this."""
 
 
 class GetUsage(Rpc[Usage], frozen=True, tag="usage"):

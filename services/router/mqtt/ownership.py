@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -19,6 +20,8 @@ from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, S
 from services.shared.engine.mqtt import SessionRequest
 
 CLAIM_ATTEMPTS: Final = 10
+NEW_SESSIONS_MIN: Final = 8
+"""After so many unknown client IDs in a row, a claim assumes another one. A wrong guess costs one write."""
 EVICTION_TIMEOUT_S: Final = 1.0
 """Wait for the router that has the session. If it does not respond, the claim fences it."""
 
@@ -70,12 +73,18 @@ class Ownership:
         self._consumers = consumers
         self._router_id = router_id
         self._publish_will = publish_will
+        self._new_sessions = 0
 
     async def claim(self, key: str, request: SessionRequest) -> Claim:
         """Take the session from any other router, and resume or replace it."""
+        if self._new_sessions >= NEW_SESSIONS_MIN:
+            # A full stream rejects a new session, but may let a stored one resume.
+            with suppress(ConflictError, RejectedError):
+                return await self._replace(key, request, None, seq=0)
         evicted = ""
         for _ in range(CLAIM_ATTEMPTS):
             record = await self._store.read(STATE + key)
+            self._new_sessions = 0 if record.seq else self._new_sessions + 1
             old = decode_record(record.payload, State)
             if old is not None and old.owner not in ("", self._router_id, evicted):
                 evicted = old.owner

@@ -39,6 +39,14 @@ async def test_persistent_session_gets_what_it_missed(server, mqtt3, qos):
     assert await second.payloads(1) == [b"live"]
 
 
+async def test_stored_session_resumes_after_many_new_ones(server, mqtt3):
+    name = unique()
+    await (await mqtt3(server, name, clean=False)).disconnect()
+    await wait_until_gone(server, name)
+    assert not any([(await mqtt3(server, unique(), clean=False)).session_present for _ in range(12)])
+    assert (await mqtt3(server, name, clean=False)).session_present
+
+
 async def test_clean_session_discards_the_stored_one(server, mqtt3):
     topic, name = unique(), unique()
     for clean in (False, True, False):

@@ -150,7 +150,7 @@ class BackupHandlers:
                     if account.streams.get(stream.name) is stream:
                         await self._assigner.delete(account, stream)
                 raise
-            info = await self._assigner.finish_create(account, stream, now=now, versions=True)
+            info = await self._assigner.finish_create(account, stream, now=now, is_restored=True)
         except ApiError as error:
             return encode_typed("stream_create", Failure(error.info))
         return encode_typed("stream_create", info)

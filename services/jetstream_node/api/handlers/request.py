@@ -76,10 +76,12 @@ SyncHandler: TypeAlias = Callable[[Request], Payload]
 class BatchHandler(Struct, frozen=True):
     """Waits once for all requests that one account made to the endpoint at the same time.
 
-    `prepare` starts after the last of them has arrived, and returns the function that answers each.
+    `prepare` starts after the last of them has arrived, and returns the function that answers each. `prepare_now` does
+    the same without waiting, or returns None if it would have to.
     """
 
     prepare: Callable[[Sequence[Request]], Awaitable[SyncHandler]]
+    prepare_now: Callable[[Account], SyncHandler | None]
 
 
 Handler: TypeAlias = AsyncHandler | SyncHandler | BatchHandler

@@ -10,7 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.handlers.account_usage import prepare_account_info
+from services.jetstream_node.api.handlers.account_usage import AccountUsage, prepare_account_info
 from services.jetstream_node.api.handlers.request import BatchHandler, Request, SyncHandler
 from services.jetstream_node.api.handlers.responses import (
     LIST_PAGE,
@@ -84,12 +84,19 @@ class StreamHandlers:
         self._account_locks: defaultdict[int, AssignmentLock] = defaultdict(AssignmentLock)
         """Taken before the assigner's lock, so that accounts take turns however many requests each has queued."""
         self._usage = UsageCollector(store, rpc)
-        self.account_info: Final = BatchHandler(self._prepare_account_info)
+        self.account_info: Final = BatchHandler(self._prepare_account_info, self._prepare_local_account_info)
 
     async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
         """Collect an account's JetStream usage and limits."""
         account = requests[0].account
-        encode = prepare_account_info(account, await self._usage.collect(account), domain=self._settings.domain)
+        return self._answer_account_info(account, await self._usage.collect(account))
+
+    def _prepare_local_account_info(self, account: Account) -> SyncHandler | None:
+        usage = self._usage.read_local(account)
+        return None if usage is None else self._answer_account_info(account, usage)
+
+    def _answer_account_info(self, account: Account, usage: AccountUsage) -> SyncHandler:
+        encode = prepare_account_info(account, usage, domain=self._settings.domain)
         return lambda request: encode()
 
     # Streams.
@@ -110,7 +117,7 @@ class StreamHandlers:
                 )
                 outcome = _Creation(stream, is_new=existing is None)
         if outcome.is_new:
-            info = await self._assigner.finish_create(account, outcome.stream, now=request.now, versions=True)
+            info = await self._assigner.finish_create(account, outcome.stream, now=request.now, is_restored=False)
         else:
             info = await self._assigner.fetch_info(outcome.stream, now=request.now, versions=True)
         return replace(info, did_create=self._settings.standalone or outcome.is_new)

@@ -50,17 +50,24 @@ class UsageCollector:
                 running.set()
         return rounds.usage
 
+    def read_local(self, account: Account) -> AccountUsage | None:
+        """Return the usage if this node leads all of the account's streams, and its totals suffice."""
+        return None if _has_mixed_tiers(account) else sum_led_totals(account, [self._read_led_totals(account)])
+
+    def _read_led_totals(self, account: Account) -> messages.LedTotals:
+        return messages.LedTotals(self._store.led_totals(account.number))
+
     async def _collect(self, account: Account) -> AccountUsage:
-        # The totals count each consumer in the tier of its stream, but one with fewer replicas belongs to another.
-        has_mixed_tiers = account.is_tiered and any(replicas > 1 for replicas in account.totals.tiers)
-        usage = None if has_mixed_tiers else await self._collect_totals(account)
+        usage = self.read_local(account)
+        if usage is None and not _has_mixed_tiers(account):
+            remote = await self._rpc.fetch_led_totals(account.name)
+            usage = sum_led_totals(account, [self._read_led_totals(account), *remote])
         if usage is None:
             groups = [stream.group for stream in account.streams.values()]
             usage = sum_streams(account, await self._rpc.call_leaders(groups, messages.GetUsage()))
         return usage
 
-    async def _collect_totals(self, account: Account) -> AccountUsage | None:
-        local = messages.LedTotals(self._store.led_totals(account.number))
-        if (usage := sum_led_totals(account, [local])) is not None:
-            return usage
-        return sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])
+
+def _has_mixed_tiers(account: Account) -> bool:
+    """The totals count each consumer in the tier of its stream, but one with fewer replicas belongs to another."""
+    return account.is_tiered and any(replicas > 1 for replicas in account.totals.tiers)

@@ -117,10 +117,12 @@ class StreamAssigner:
         self._registry.record_pending(account, entry.config, sign)
         self._selector.pending.record(entry.config, entry.peers, sign)
 
-    async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> StreamInfo:
+    async def finish_create(self, account: Account, stream: Stream, *, now: str, is_restored: bool) -> StreamInfo:
         """Wait until a new stream is available and return its info. Delete the stream if it cannot be opened."""
         try:
-            info = await self.fetch_changed_info(stream, now=now, versions=versions)
+            info = await self.fetch_changed_info(
+                stream, now=now, is_unused=not (is_restored or stream.config.first_seq)
+            )
         except ApiError as error:
             # Do not delete on a timeout: the stream may already have accepted messages.
             if error.err_code == ErrorCode.STREAM_CREATE_FAILED:
@@ -153,14 +155,14 @@ class StreamAssigner:
         await self._meta.commit(entries.DeleteStream(account.name, stream.name))
         await self._rpc.wait_removed(stream.group, hosts)
 
-    async def fetch_info(self, stream: Stream, *, now: str, versions: bool) -> StreamInfo:
+    async def fetch_info(self, stream: Stream, *, now: str, versions: bool, is_unused: bool = False) -> StreamInfo:
         """Fetch stream info from the stream's leader."""
-        return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions))
+        return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions, is_unused))
 
-    async def fetch_changed_info(self, stream: Stream, *, now: str, versions: bool = True) -> StreamInfo:
+    async def fetch_changed_info(self, stream: Stream, *, now: str, is_unused: bool = False) -> StreamInfo:
         """Like `fetch_info`, after a committed change. An error says that the change stays."""
         try:
-            return await self.fetch_info(stream, now=now, versions=versions)
+            return await self.fetch_info(stream, now=now, versions=True, is_unused=is_unused)
         except ApiError as error:
             if error.err_code == ErrorCode.UNAVAILABLE:
                 raise unavailable("the change is recorded, and takes effect when the stream has a leader") from None

@@ -78,6 +78,8 @@ class ApiServer:
         self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._batches: dict[_BatchKey, list[ApiCall]] = {}
+        self._prepared: dict[_BatchKey, SyncHandler] = {}
+        """The handlers that needed no wait. They answer the requests that have arrived, until `flush`."""
         self._responses = ResponseSender(publisher, server=settings.name, domain=settings.domain)
         self.overload: Final = OverloadReporter(publisher, log, server=settings.name)
         self._in_flight: Counter[int] = Counter()
@@ -138,6 +140,7 @@ class ApiServer:
 
     def flush(self) -> None:
         """Send the responses to the requests that were answered on arrival."""
+        self._prepared.clear()
         self._responses.flush()
 
     def _match(self, subject: str, event: Delivery) -> ApiCall | None:
@@ -217,14 +220,23 @@ class ApiServer:
         if call.attempts or not self._needs_no_task(call):
             self._nursery.start_soon(self._handle, call, name="api")
             return True
-        if not isinstance(endpoint.handler, BatchHandler) and self._router.holds_meta_lease():
-            self._answer(call, cast("SyncHandler", endpoint.handler))
-            return False
         key = _BatchKey(account.number, endpoint.pattern)
+        if self._router.holds_meta_lease() and (handler := self._prepare_now(call, key)) is not None:
+            self._answer(call, handler)
+            return False
         if key not in self._batches:
             self._nursery.start_soon(self._run_batches, key, name="api batch")
         self._batches.setdefault(key, []).append(call)
         return False
+
+    def _prepare_now(self, call: ApiCall, key: _BatchKey) -> SyncHandler | None:
+        """Return the function that answers a request at once, or None if the request must join a batch."""
+        handler = call.endpoint.handler
+        if not isinstance(handler, BatchHandler):
+            return cast("SyncHandler", handler)
+        if key not in self._prepared and key not in self._batches and (prepared := handler.prepare_now(call.account)):
+            self._prepared[key] = prepared
+        return self._prepared.get(key)
 
     def _needs_no_task(self, call: ApiCall) -> bool:
         account, endpoint = call.account, call.endpoint
