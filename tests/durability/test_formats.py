@@ -13,6 +13,7 @@ from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.format_5_state import check_order
 from tests.durability.format_6_state import check_message_ids
 from tests.durability.format_7_state import check_full_bucket
+from tests.durability.format_8_state import check_gap, check_relaxed_stream
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -48,6 +49,10 @@ async def test_store_opens(fleet, version, name):
             await check_message_ids(js)
         if version >= 7:
             await check_full_bucket(js)
+        if version >= 8:
+            await check_relaxed_stream(js)
+        if version >= 8 and not jetstream:
+            await check_gap(js)
         if version >= 4 and not jetstream:
             await js.create_consumer("LARGE", "reader")
             await js.pull("LARGE", "reader", len(LARGE_PAYLOADS))
@@ -101,6 +106,21 @@ async def test_key_order_waits_for_format_5(fleet, tmp_path):
     async with cluster.client() as js:
         await eventually(lambda: js.try_api("CONSUMER.CREATE.ORDERS.C", **request))
         assert list(await take_available(js, "ORDERS")) == [1]
+
+
+async def test_sync_intervals_wait_for_format_8(fleet):
+    unpack("plain", fleet.folder, 7)
+    cluster = OperatedCluster(fleet, 1).start()
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        relaxed = {"name": "S", "metadata": {"natsfleet.sync_interval": "1s"}}
+        assert "stored format 8 is required" in await js.expect_api_error("STREAM.CREATE.S", 10185, **relaxed)
+        await js.create_stream("ASYNC", persist_mode="async")
+        await js.publish("ASYNC.a")
+    fleet.kill("n1")
+    await cluster.start().wait_healthy()
+    async with cluster.client() as js:
+        assert (await js.state("ASYNC"))["messages"] == 1
 
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):

@@ -1,6 +1,6 @@
 """Writes the fixtures of a format: `python -m tests.durability.write_stores RELEASED_NATSFLEET FORMAT`.
 
-Once a format is released, its archive must never be written again.
+From format 8 on, run it under `bench/slow-disk`. Once a format is released, its archive must never be written again.
 """
 
 import sys
@@ -14,6 +14,7 @@ from tests.durability.format_2_state import write_state
 from tests.durability.format_5_state import write_order
 from tests.durability.format_6_state import write_message_ids
 from tests.durability.format_7_state import write_full_bucket
+from tests.durability.format_8_state import write_gap, write_relaxed_stream
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -66,8 +67,12 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "WAL", count)
         if version >= 5:
             await write_order(js, "WAL", count)
+        if version >= 8:
+            await write_relaxed_stream(js, count)
         if version >= 7:
             await write_full_bucket(js, count)
+        if version >= 8 and not jetstream:
+            await write_gap(js, fleet.folder)
         if version >= 4 and not jetstream:
             await write_payload_file(js, fleet.folder)
 
