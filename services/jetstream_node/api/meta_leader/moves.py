@@ -89,12 +89,14 @@ class StreamMover:
     async def _plan_rescue(self, stream: Stream, peers: tuple[int, ...], offline: Sequence[int]) -> Move:
         """Plan a move of a stream that seems to lack a quorum. If it does, it resumes without the `offline` hosts."""
         # A meta leader that has just started does not know yet which nodes are online.
-        if await self._rpc.has_leader(stream.group):
+        has_leader, is_online = await self._rpc.has_leader(stream.group), self._nodes.is_online
+        # A node may have returned during that call, and may have the only copy.
+        if has_leader or all(self._list_quorums(stream)):
             return Move(peers)
-        if not any(map(self._nodes.is_online, stream.assignment.settled_peers)):
+        if not any(map(is_online, stream.assignment.settled_peers)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
         require_format(self._machine, ABANDON_FORMAT, "removing the peers of a stream that has no quorum")
-        return Move(peers, abandoned=tuple(offline))
+        return Move(peers, abandoned=tuple(host for host in offline if not is_online(host)))
 
     def _list_quorums(self, stream: Stream) -> list[bool]:
         """Return whether a quorum is online among the peers before and after a move. Either may be the voters."""

@@ -1,0 +1,53 @@
+"""A stream without a quorum gives up only the replicas that are still down when the meta leader decides."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from msgspec.structs import replace
+
+from services.jetstream_node.api.meta_leader.assignments import Move
+from services.jetstream_node.api.meta_leader.moves import ABANDON_FORMAT, StreamMover
+from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.streams.registry import Stream
+from services.shared.wire.jetstream_errors import ErrorCode
+
+ONE = StreamConfig(name="S", num_replicas=1)
+THREE = replace(ONE, num_replicas=3)
+SETTLED = StreamAssignment(account="A", group=1, config=THREE, created="t", peers=(1, 2, 3))
+GROWING = replace(SETTLED, move_index=9, previous_hosts=(1,), origin=MoveOrigin(peers=(1,), config=ONE))
+
+
+async def scale_down(assignment, *, online, returning):
+    """The `returning` nodes come online while the meta leader waits in vain for the stream's leader."""
+
+    async def has_leader(group):
+        online.update(returning)
+        return False
+
+    mover = StreamMover(
+        Mock(),
+        SimpleNamespace(store_format=ABANDON_FORMAT),
+        Mock(place=lambda stream, config: (3,)),
+        SimpleNamespace(is_online=online.__contains__),
+        SimpleNamespace(has_leader=has_leader, call_leaders=AsyncMock(return_value={})),
+        SimpleNamespace(by_group={}),
+    )
+    return await mover.plan_update(Stream(assignment), ONE)
+
+
+async def test_only_copy_is_not_given_up_when_its_node_returns_during_the_decision():
+    assert await scale_down(GROWING, online={2, 3}, returning={1}) == Move((3,))
+
+
+async def test_only_copy_is_not_given_up_while_its_node_is_down():
+    with pytest.raises(ApiError) as raised:
+        await scale_down(GROWING, online={2, 3}, returning=())
+    assert raised.value.err_code == ErrorCode.STREAM_OFFLINE
+
+
+@pytest.mark.parametrize(("returning", "abandoned"), [((), (1, 2)), ((2,), ()), ((1, 2), ())])
+async def test_replicas_are_given_up_only_if_the_quorum_is_still_missing(returning, abandoned):
+    assert await scale_down(SETTLED, online={3}, returning=returning) == Move((3,), abandoned)
