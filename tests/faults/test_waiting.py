@@ -62,6 +62,19 @@ async def test_get_and_watcher_do_not_wait_for_the_disk(tmp_path):
         await read_beside_an_unfinished_write(js, [disk])
 
 
+async def test_account_info_counts_a_watcher_exactly_while_the_disk_hangs(tmp_path):
+    async with slow_server(tmp_path) as (_, js, disk):
+        await js.create_stream("S")
+        await js.publish("S.key")
+        with hanging(disk):
+            await js.create_consumer("S", "w", durable_name="", ack_policy="none", mem_storage=True)
+            assert (await js.api("INFO"))["consumers"] == 1
+            await js.api("CONSUMER.DELETE.S.w")
+            assert (await js.api("INFO"))["consumers"] == 0
+        await js.publish("S.key")
+        assert (await js.api("INFO"))["consumers"] == 0
+
+
 async def test_replicated_watcher_does_not_wait_for_the_disks_and_survives_a_step_down(tmp_path):
     async with jetstream_cluster(tmp_path, disks_may_stall=True) as cluster, cluster.client("n1") as js:
         await js.create_stream_when_ready("S", num_replicas=3)

@@ -250,7 +250,7 @@ impl<B: BlockStorage> Stream<B> {
                     if let Some(request_id) =
                         rest.u64().filter(|process_id| *process_id == self.env.setup().process_id).and(rest.u64())
                     {
-                        match self.early_commands.contains(&request_id) {
+                        match self.early_commands.contains(request_id) {
                             true => push_record(&mut out.propose, kind, |record| record.extend_from_slice(body)),
                             false => out.responses.push((request_id, Err(error.clone()))),
                         }

@@ -3,6 +3,8 @@
 //! The leader responds at once, and proposes the command as usual. If the command is lost, the client replaces the
 //! watcher that is gone, and one that has returned expires.
 
+use std::collections::VecDeque;
+
 use super::command_records::{CommandRecord, CommandV1, CreateConsumer, DeleteConsumer};
 use super::consumer_commands::view;
 use super::Stream;
@@ -13,6 +15,39 @@ use crate::store::BlockStorage;
 
 /// With more of them uncommitted, the log has stalled, and further commands wait for it.
 const EARLY_COMMANDS_MAX: usize = 1024;
+
+/// The commands that were answered before their commit.
+#[derive(Debug, Default)]
+pub(super) struct EarlyCommands {
+    /// In log order.
+    request_ids: VecDeque<u64>,
+    /// Those that delete a watcher.
+    deletions: VecDeque<u64>,
+}
+
+impl EarlyCommands {
+    pub(super) fn contains(&self, request_id: u64) -> bool {
+        self.request_ids.contains(&request_id)
+    }
+
+    /// Counts the watchers that the stream still has, although their clients were told otherwise.
+    pub(super) fn deleted_watchers(&self) -> usize {
+        self.deletions.len()
+    }
+
+    fn push(&mut self, request_id: u64, command: &CommandV1) {
+        self.request_ids.push_back(request_id);
+        self.deletions.extend(matches!(command, CommandV1::DeleteConsumer(_)).then_some(request_id));
+    }
+
+    fn pop(&mut self) -> Option<u64> {
+        let request_id = self.request_ids.pop_front()?;
+        if self.deletions.front() == Some(&request_id) {
+            self.deletions.pop_front();
+        }
+        Some(request_id)
+    }
+}
 
 impl<B: BlockStorage> Stream<B> {
     /// Returns whether the stream has a consumer of this name that is a watcher or an ordered consumer.
@@ -27,7 +62,7 @@ impl<B: BlockStorage> Stream<B> {
             // The initial configuration is applied, and consumers do not decide which messages the stream keeps.
             && self.env.time_ns() > i64::MIN
             && self.config().retention == Retention::Limits
-            && self.early_commands.len() < EARLY_COMMANDS_MAX
+            && self.early_commands.request_ids.len() < EARLY_COMMANDS_MAX
             && self.backlog_bytes() == 0
             && self.may_deliver();
         let (command, reply) = match command {
@@ -44,7 +79,7 @@ impl<B: BlockStorage> Stream<B> {
             }
             _ => return false,
         };
-        self.early_commands.push_back(request_id);
+        self.early_commands.push(request_id, &command);
         CommandRecord { process_id: self.env.setup().process_id, request_id, command }.propose(out);
         out.responses.push((request_id, Ok(reply)));
         true
@@ -69,8 +104,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns whether a committed command is the next early one. Any other shows that a new leader has replaced them.
     pub(super) fn confirm_early(&mut self, record: &CommandRecord) -> bool {
         let is_own = record.process_id == self.env.setup().process_id;
-        let is_next =
-            self.early_commands.pop_front().is_some_and(|request_id| is_own && request_id == record.request_id);
+        let is_next = self.early_commands.pop().is_some_and(|request_id| is_own && request_id == record.request_id);
         if !is_next {
             self.forget_early();
         }
@@ -79,7 +113,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Undoes the early commands that are not committed. Call when the replica has lost its leadership.
     pub fn forget_early(&mut self) {
-        self.early_commands.clear();
+        self.early_commands = EarlyCommands::default();
         self.contents.consumers_mut().drop_early();
     }
 }

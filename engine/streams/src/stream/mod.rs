@@ -96,8 +96,7 @@ pub struct Stream<B: BlockStorage> {
     /// The configuration before an update whose last steps follow that expiry.
     replaced_config: Option<Box<StreamConfig>>,
     running_purge: Option<commands::RunningPurge>,
-    /// The request IDs of the commands that were answered before their commit, in log order.
-    early_commands: std::collections::VecDeque<u64>,
+    early_commands: early_commands::EarlyCommands,
     has_diverged: bool,
     unreported_losses: SeqSet,
 }

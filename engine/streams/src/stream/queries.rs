@@ -105,7 +105,8 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Counts the consumers that the API lists.
     pub fn visible_consumers(&self) -> usize {
-        self.contents.consumers().visible_count()
+        // A watcher can expire just before its deletion is applied.
+        self.contents.consumers().visible_count().saturating_sub(self.early_commands.deleted_watchers())
     }
 
     /// Counts the consumers, including the direct consumers of mirrors and sources.
