@@ -12,15 +12,15 @@ import trio
 from services.jetstream_node.backup.consumers import add_saved_consumers, encode_saved_consumers
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine import queries
-from services.shared.process.batches import BATCH_SIZE
+from services.shared.process.batches import PAGE_SIZE
 
 
 async def read_saved_consumers(store: StreamStore, group: int) -> dict[str, bytes]:
     """Return each consumer as an encoded `SavedConsumer`, by its name."""
     saved, after = dict[str, bytes](), ""
-    while page := await store.query(group, queries.ConsumerStates(after=after, limit=BATCH_SIZE)):
+    while page := await store.query(group, queries.ConsumerStates(after=after, limit=PAGE_SIZE)):
         saved |= await trio.to_thread.run_sync(encode_saved_consumers, page)
-        if len(page) < BATCH_SIZE:
+        if len(page) < PAGE_SIZE:
             break
         after = page[-1].name
     return saved

@@ -25,7 +25,7 @@ from services.shared.engine import commands, queries
 from services.shared.engine.documents import ConsumerConfigJson
 from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription
 from services.shared.engine.queries import ConsumerView
-from services.shared.process.batches import BATCH_SIZE, for_each_batch
+from services.shared.process.batches import PAGE_SIZE, for_each_batch
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -116,13 +116,13 @@ class StreamLifecycle:
         try:
             while page:
                 self._register_consumers(account, stream, page)
-                page = await self._query_consumers(stream, after=page[-1].name) if len(page) == BATCH_SIZE else []
+                page = await self._query_consumers(stream, after=page[-1].name) if len(page) == PAGE_SIZE else []
         except ApiError:
             await self.stop_serving(stream.group, deleted=False)
             raise
 
     async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
-        page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=BATCH_SIZE))
+        page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=PAGE_SIZE))
         return [Consumer(each.name, decode_consumer_config(each.config), each.created, each.watch) for each in page]
 
     def _register_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:

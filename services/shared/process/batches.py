@@ -9,7 +9,10 @@ import trio
 
 T = TypeVar("T")
 
-BATCH_SIZE: Final = 256
+BATCH_SIZE: Final = 64
+"""Deleting so many consumers takes up to 10 ms, and another account's request waits for a few such turns."""
+PAGE_SIZE: Final = 256
+"""The consumers that one query to the stream worker returns."""
 
 
 async def for_each_batch(items: Sequence[T], handle: Callable[[Sequence[T]], None]) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from services.shared.process.batches import BATCH_SIZE
+from services.shared.process.batches import PAGE_SIZE
 from tests.kit.jetstream_clusters import jetstream_cluster
 
-NAMES = [f"C{number:04}" for number in range(2 * BATCH_SIZE)]
+NAMES = [f"C{number:04}" for number in range(2 * PAGE_SIZE)]
 
 
 async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
@@ -26,7 +26,7 @@ async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
         assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == NAMES
         page = await js.api("CONSUMER.LIST.S", offset=len(NAMES) - 2)
         assert [info["name"] for info in page["consumers"]] == NAMES[-2:]
-        for name in (NAMES[0], NAMES[BATCH_SIZE], NAMES[-1]):
+        for name in (NAMES[0], NAMES[PAGE_SIZE], NAMES[-1]):
             await js.publish(f"S.{name}", name.encode())
             await js.pull("S", name, {"batch": 1})
             assert (await js.next_delivery()).payload == name.encode()
