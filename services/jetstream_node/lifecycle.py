@@ -41,6 +41,7 @@ from services.shared.engine.messages import (
 from services.shared.engine.operations import (
     META,
     BatchLimits,
+    EndSyncIntervals,
     SetBatchLimits,
     SetCatchUpLimit,
     SetGuarantees,
@@ -247,6 +248,8 @@ class JetStreamNode:
 
     async def shut_down(self) -> None:
         """Hand off leadership and requests, inform the peers and checkpoint the meta state."""
+        # This comes first, because the supervisor kills a role that takes too long for the rest.
+        self._core.store.operate_nowait(EndSyncIntervals())
         await self.transfer_leadership()
         await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
         if not self._core.settings.standalone:

@@ -138,8 +138,28 @@ async def test_crash_is_logged_for_an_only_replica_with_an_interval(tmp_path):
         assert re.findall(r"> (\w+)' may have lost its last acknowledged messages", logs) == ["ASYNC1"]
 
 
-async def test_clean_stop_of_all_nodes_loses_nothing_and_needs_only_a_quorum_afterwards(tmp_path):
-    async with jetstream_cluster(tmp_path, power_may_fail=True) as cluster:
+async def test_stream_says_that_it_waits_for_all_nodes_after_a_crash(tmp_path):
+    async with jetstream_cluster(tmp_path, more='http: "127.0.0.1:-1"') as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream_when_ready("S", num_replicas=3, metadata=INTERVAL)
+            await js.wait_for_stream_interest("S.a")
+            await js.publish("S.a")
+        await cluster.wait_caught_up("S", via="n1")
+        await cluster.kill(*cluster.names)
+        await cluster.start("n1", "n2")
+
+        async def is_explained():
+            sentence = (await get(cluster.servers["n1"], "/why/quorum")).json().get("sentence", "")
+            return "has crashed with a sync interval" in sentence.partition("> S'")[2]
+
+        await eventually(is_explained, within_s=30)
+        await cluster.start("n3")
+        await wait_healthy(cluster)
+
+
+@pytest.mark.parametrize("node_setting", ["", 'sync_interval: "2m"'], ids=["streams", "nodes"])
+async def test_clean_stop_of_all_nodes_loses_nothing_and_needs_only_a_quorum_afterwards(node_setting, tmp_path):
+    async with jetstream_cluster(tmp_path, jetstream=node_setting, power_may_fail=True) as cluster:
         async with cluster.client("n1") as js:
             await js.create_stream_when_ready("S", num_replicas=3, metadata={"natsfleet.sync_interval": "2m"})
             await js.wait_for_stream_interest("S.a")

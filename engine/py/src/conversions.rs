@@ -558,6 +558,7 @@ impl FromPy for operations::Operation {
         "SetMetaId" => fields!(value, Self::SetMetaId { meta_id }),
         "SetFormat" => fields!(value, Self::SetFormat { version }),
         "SetGuarantees" => fields!(value, Self::SetGuarantees { allows_sync_intervals, reads_locally }),
+        "EndSyncIntervals" => fields!(value, Self::EndSyncIntervals {  }),
         "SetKeys" => fields!(value, Self::SetKeys { keys }),
         "SetLimits" => fields!(value, Self::SetLimits { account, limits }),
         "SetBatchLimits" => fields!(value, Self::SetBatchLimits { limits }),

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 import msgspec
 
 from services.shared.system.jetstream_status import CatchUp
 from services.shared.system.reports import Group, JetStreamReport, Replica
+
+UNREACHABLE: Final = "the node is unreachable"
 
 
 class ReplicaHealth(msgspec.Struct, frozen=True):
@@ -60,6 +63,12 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
             f"{len(self.healthy)} of {len(self.replicas)} replicas are healthy, a quorum needs {self.quorum_needed}"
         )
         notes = [f"{replica.server}: {replica.problem}" for replica in self.replicas if replica.problem]
+        reachable = sum(replica.problem != UNREACHABLE for replica in self.replicas)
+        if not self.leader and self.quorum_needed <= reachable < len(self.replicas):
+            notes.append(
+                "If this lasts, a replica has lost data or has crashed with a sync interval, and cannot vote; "
+                "start the unreachable nodes or remove them"
+            )
         if len(self.replicas) < self.configured_replicas:
             notes.append(f"It is configured for {self.configured_replicas} replicas; add a node or start one")
         return ". ".join([f"{self.group[0].upper()}{self.group[1:]} {state}; {counts}", *notes]) + "."
@@ -86,7 +95,7 @@ def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamRep
 
     def find_problem(name: str) -> str:
         if name not in nodes:
-            return "the node is unreachable"
+            return UNREACHABLE
         if nodes[name].is_lame_duck:
             return "the node is shutting down"
         if nodes[name].storage_error:

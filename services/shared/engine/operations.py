@@ -297,6 +297,10 @@ class SetGuarantees(Operation[None], frozen=True):
     reads_locally: bool
 
 
+class EndSyncIntervals(Operation[None], frozen=True):
+    """Syncs every entry before it is acknowledged from now on, because the node is about to stop."""
+
+
 class DataKey(Struct, frozen=True):
     """A key as the control plane has unwrapped it."""
 

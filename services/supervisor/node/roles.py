@@ -67,6 +67,7 @@ ROLES: Final = (
         module="services.jetstream_node.app",
         comm="nf-jetstream",
         needs=(JETSTREAM,),
+        stop_grace_ns=8_000_000_000,  # Docker kills a container after 10 s by default.
         essential=True,
         link=OPENS_LINKS,
         libraries=_TRIO,

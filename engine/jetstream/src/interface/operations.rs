@@ -119,6 +119,8 @@ pub enum Operation {
         allows_sync_intervals: bool,
         reads_locally: bool,
     },
+    /// Syncs every entry before it is acknowledged from now on, because the node is about to stop.
+    EndSyncIntervals {},
     /// Replaces the data keys. Files are rewritten with the last one, and the incident `reencrypted` reports the end.
     SetKeys {
         keys: Vec<DataKey>,

@@ -545,7 +545,7 @@ impl StreamWorker {
     }
 
     fn close(&mut self) {
-        self.raft.forbid_sync_intervals(true);
+        self.raft.end_sync_intervals(self.clock.elapsed_ns());
         self.direct_gets.close(&mut self.replicas);
         self.replicas.cancel_pull_requests();
         self.replicas.flush_outgoing(&self.exchange);

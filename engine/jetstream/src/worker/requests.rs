@@ -151,6 +151,7 @@ impl StreamWorker {
                 self.raft.forbid_sync_intervals(!allows_sync_intervals);
                 self.replicas.set_local_reads(reads_locally)
             }
+            Operation::EndSyncIntervals {} => self.raft.end_sync_intervals(now_ns),
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
             Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),

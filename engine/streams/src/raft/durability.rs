@@ -82,6 +82,18 @@ impl<F: WalFiles> MultiRaft<F> {
         self.deferred.due_ns = self.deferred.due_ns.and(Some(0));
     }
 
+    /// Ends the sync intervals of this node and of its entries. The next writes make all entries durable and remove the
+    /// marks, so the replicas keep their votes even if the process is killed before `close`.
+    pub fn end_sync_intervals(&mut self, now_ns: u64) {
+        self.forbid_sync_intervals(true);
+        self.settings.sync_interval_ns = 0;
+        self.wal.set_sync_interval(0);
+        let marked = self.replicas.values().filter(|replica| replica.durability.is_marked);
+        for group in marked.map(|replica| replica.group).collect::<Vec<_>>() {
+            self.with_replica(group, now_ns, |_, _| {});
+        }
+    }
+
     /// Decides for each of these groups whether the next write must include it, or may.
     pub(super) fn schedule_writes(&mut self, groups: &[GroupId], now_ns: u64) {
         let (deferred, has_node_interval) = (&mut self.deferred, self.settings.sync_interval_ns > 0);
@@ -96,7 +108,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 || durability.is_marked && replica.stable < durability.deferred_to.min(last);
             replica.hard_state_dirty |= std::mem::replace(&mut durability.is_marked, needs_mark) != needs_mark;
             let new_bytes = std::mem::take(&mut durability.new_bytes);
-            if durability.terms.interval_ns > 0 {
+            if durability.terms.interval_ns > 0 && !deferred.is_forbidden {
                 durability.deferred_to = last;
             }
             if !(deferred.is_possible && replica.can_defer()) {

@@ -25,12 +25,13 @@ pub fn simulate_sync_intervals(seed: u64) -> Result<Outcome, Failure> {
 
 impl Cluster {
     fn run_outage(&mut self) -> Result<(), String> {
-        let (count, recoveries, kind) = (self.nodes.len(), self.outcome.recoveries, self.rng.below(4));
+        let (count, recoveries, kind) = (self.nodes.len(), self.outcome.recoveries, self.rng.below(5));
         (0..self.rng.between(50, 150)).try_for_each(|_| self.step(true))?;
         let (first, mut affected) = (self.rng.below(count), self.rng.between(1, count));
         match kind {
             0 => self.close_all()?,
             1 => self.run_with_faults(400)?,
+            2 => self.begin_stopping()?,
             _ => {}
         }
         affected = if kind == 0 { count } else { affected };
@@ -60,10 +61,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets some nodes end their sync intervals under load. A crash may interrupt that at any point.
+    fn begin_stopping(&mut self) -> Result<(), String> {
+        for node in self.nodes.iter_mut().filter(|_| self.rng.percent(70)) {
+            node.raft.iter_mut().for_each(|raft| raft.end_sync_intervals(self.now_ns));
+        }
+        (0..self.rng.below(20)).try_for_each(|_| self.step(true))
+    }
+
     /// Stops the nodes as the stream worker does.
     fn close_all(&mut self) -> Result<(), String> {
         for node in &mut self.nodes {
-            node.raft.iter_mut().for_each(|raft| raft.forbid_sync_intervals(true));
+            node.raft.iter_mut().for_each(|raft| raft.end_sync_intervals(self.now_ns));
             node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome);
             while node.raft.as_ref().is_some_and(|raft| raft.is_writing()) {
                 node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome);

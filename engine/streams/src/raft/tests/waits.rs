@@ -118,6 +118,16 @@ fn replica_keeps_its_vote_only_if_it_cannot_have_lost_an_entry() {
 }
 
 #[test]
+fn node_that_is_killed_while_it_stops_keeps_its_vote() {
+    for has_deferred in [false, true] {
+        let mut cluster = Cluster::relaxed(3);
+        assert!(!has_deferred || cluster.commits_soon(INTERVAL_NS));
+        cluster.nodes[0].end_sync_intervals(cluster.now_ns);
+        assert!(cluster.commits_soon(INTERVAL_NS) && cluster.keeps_its_vote());
+    }
+}
+
+#[test]
 fn entry_that_arrives_during_a_write_starts_its_own() {
     let mut cluster = Cluster::with_first_leader(1);
     cluster.nodes[0].allow_overlapping_writes(true);
