@@ -83,12 +83,16 @@ fn follower_and_leader_are_no_quorum_of_five() {
 fn follower_reads_only_after_applying_what_was_committed() {
     let (mut cluster, _, follower) = idle_cluster(3);
     cluster.nodes[follower].files().is_stalled = true;
-    cluster.commit(GROUP, b"acknowledged");
+    cluster.commit(GROUP, b"in the stalled write");
+    let ticket = request(&mut cluster, follower);
+    assert!(is_confirmed(&mut cluster, follower, ticket, 10));
+    assert_eq!(cluster.outputs[follower].committed.len(), 1);
+    cluster.commit(GROUP, b"in no write yet");
     let ticket = request(&mut cluster, follower);
     assert!(!is_confirmed(&mut cluster, follower, ticket, 500));
     cluster.nodes[follower].files().is_stalled = false;
     assert!(is_confirmed(&mut cluster, follower, ticket, 10));
-    assert_eq!(cluster.outputs[follower].committed.len(), 1);
+    assert_eq!(cluster.outputs[follower].committed.len(), 2);
 }
 
 #[test]

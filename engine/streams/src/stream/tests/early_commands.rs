@@ -8,7 +8,7 @@ fn watcher(name: &str, policy: &str) -> Value {
 }
 
 impl Harness {
-    fn with_keys(history: i64) -> Self {
+    fn with_history(history: i64) -> Self {
         let mut harness = Self::new(json!({"max_msgs_per_subject": history, "allow_rollup_hdrs": true}));
         ["a.1", "a.2", "a.1", "a.3"].into_iter().for_each(|subject| _ = harness.publish(subject, "old"));
         harness
@@ -47,7 +47,7 @@ fn early_watcher_delivers_what_a_logged_one_does() {
     for policy in ["all", "last", "new", "by_start_sequence", "last_per_subject"] {
         for (history, headers) in [(1, &[][..]), (5, &[]), (5, &["Nats-Rollup: sub"]), (5, &["Nats-Rollup: all"])] {
             let [logged, early] = [false, true].map(|is_early| {
-                let mut harness = Harness::with_keys(history);
+                let mut harness = Harness::with_history(history);
                 for command in ["first", "w"].map(|name| watcher(name, policy)) {
                     assert!(if is_early { harness.submit_early(command) } else { harness.command(command).is_ok() });
                 }
@@ -67,7 +67,7 @@ fn early_watcher_delivers_what_a_logged_one_does() {
 
 #[test]
 fn command_of_another_leader_replaces_the_early_watchers() {
-    let mut harness = Harness::with_keys(5);
+    let mut harness = Harness::with_history(5);
     assert!(harness.submit_early(watcher("w", "all")) && harness.submit_early(watcher("other", "all")));
     harness.out.clear();
     harness.command(watcher("w", "last_per_subject")).unwrap();
@@ -77,7 +77,7 @@ fn command_of_another_leader_replaces_the_early_watchers() {
 
 #[test]
 fn early_commands_are_proposed_again_when_the_log_refuses_them() {
-    let (mut harness, mut refused) = (Harness::with_keys(5), EntryBuilder::new(SECOND));
+    let (mut harness, mut refused) = (Harness::with_history(5), EntryBuilder::new(SECOND));
     for command in [watcher("gone", "all"), json!({"delete_consumer": {"name": "gone"}}), watcher("w", "all")] {
         assert!(harness.submit_early(command));
     }
