@@ -58,14 +58,17 @@ class UsageCollector:
         return messages.LedTotals(self._store.led_totals(account.number))
 
     async def _collect(self, account: Account) -> AccountUsage:
-        usage = self.read_local(account)
-        if usage is None and not _has_mixed_tiers(account):
-            remote = await self._rpc.fetch_led_totals(account.name)
-            usage = sum_led_totals(account, [self._read_led_totals(account), *remote])
+        usage = None if _has_mixed_tiers(account) else await self._collect_totals(account)
         if usage is None:
             groups = [stream.group for stream in account.streams.values()]
             usage = sum_streams(account, await self._rpc.call_leaders(groups, messages.GetUsage()))
         return usage
+
+    async def _collect_totals(self, account: Account) -> AccountUsage | None:
+        local = self._read_led_totals(account)
+        if (usage := sum_led_totals(account, [local])) is not None:
+            return usage
+        return sum_led_totals(account, [local, *await self._rpc.fetch_led_totals(account.name)])
 
 
 def _has_mixed_tiers(account: Account) -> bool:
