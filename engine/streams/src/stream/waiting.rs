@@ -77,11 +77,14 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Returns whether nobody waits for the commit of these proposed records. A consumer that is ordered by key does.
+    ///
+    /// Deliveries without an ack have waited already, and the next leader accepts acks only for those that are in the log.
     pub fn can_delay(&self, proposed: &[u8]) -> bool {
         let is_unconfirmed = |mut rest: Reader<'_>| {
             rest.u32().and_then(|_| AckRecord::read(&mut rest)).is_some_and(|ack| ack.reply.is_empty())
         };
         !(self.leader.is_transferring() || self.contents.consumers().has_ordered())
+            && (proposed.is_empty() || Records(Reader(proposed)).any(|(kind, _)| kind == RecordKind::Ack))
             && Records(Reader(proposed)).all(|(kind, body)| {
                 kind == RecordKind::Deliveries || kind == RecordKind::Ack && is_unconfirmed(Reader(body))
             })

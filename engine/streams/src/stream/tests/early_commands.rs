@@ -91,6 +91,16 @@ fn early_commands_are_proposed_again_when_the_log_refuses_them() {
 }
 
 #[test]
+fn deliveries_that_are_due_for_the_log_are_not_put_off_again() {
+    let mut harness = Harness::with_history(5);
+    harness.command(json!({"create_consumer": {"name": "c", "config": {"ack_policy": "explicit"}}})).unwrap();
+    assert_eq!(harness.pull_uncommitted("c", 1).len(), 1);
+    harness.stream.tick(harness.now_ns + SECOND, &mut harness.out);
+    harness.stream.deliver(harness.now_ns + SECOND, &mut harness.out);
+    assert!(!harness.out.propose.is_empty() && !harness.stream.can_delay(&harness.out.propose));
+}
+
+#[test]
 fn updates_and_secure_deletes_have_no_sync_interval() {
     let mut harness = Harness::new(json!({"metadata": {"natsfleet.sync_interval": "2s"}}));
     harness.publish("a.1", "x");
