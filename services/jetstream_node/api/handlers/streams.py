@@ -119,7 +119,7 @@ class StreamHandlers:
         if outcome.is_new:
             info = await self._assigner.finish_create(account, outcome.stream, now=request.now, is_restored=False)
         else:
-            info = await self._assigner.fetch_info(outcome.stream, now=request.now, versions=True)
+            info = await self._assigner.fetch_info(outcome.stream, now=request.now)
         return replace(info, did_create=self._settings.standalone or outcome.is_new)
 
     async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> _Creation | None:

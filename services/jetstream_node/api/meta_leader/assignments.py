@@ -155,14 +155,14 @@ class StreamAssigner:
         await self._meta.commit(entries.DeleteStream(account.name, stream.name))
         await self._rpc.wait_removed(stream.group, hosts)
 
-    async def fetch_info(self, stream: Stream, *, now: str, versions: bool, is_unused: bool = False) -> StreamInfo:
+    async def fetch_info(self, stream: Stream, *, now: str, is_unused: bool = False) -> StreamInfo:
         """Fetch stream info from the stream's leader."""
-        return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions, is_unused))
+        return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions=True, is_unused=is_unused))
 
     async def fetch_changed_info(self, stream: Stream, *, now: str, is_unused: bool = False) -> StreamInfo:
         """Like `fetch_info`, after a committed change. An error says that the change stays."""
         try:
-            return await self.fetch_info(stream, now=now, versions=True, is_unused=is_unused)
+            return await self.fetch_info(stream, now=now, is_unused=is_unused)
         except ApiError as error:
             if error.err_code == ErrorCode.UNAVAILABLE:
                 raise unavailable("the change is recorded, and takes effect when the stream has a leader") from None
