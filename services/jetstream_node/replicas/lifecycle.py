@@ -6,8 +6,11 @@ it is removed. Callers validate requests first.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import Final
+
+import trio
 
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
@@ -29,17 +32,22 @@ from services.shared.process.batches import PAGE_SIZE, for_each_batch
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
+_ROUTER_WAIT_S: Final = 0.05
+"""The longest wait for the router between two batches of consumers. A frozen router must not keep a stream from moving."""
+
 
 class StreamLifecycle:
     """Keeps the registry's consumers and the stream worker's subscriptions up to date.
 
     `hold_output` delays subscriptions and publishes until the end of the event loop's turn, to send them together.
+    `flush` waits until the router has processed what an account has sent so far.
     """
 
     __slots__ = (
         "_advise",
         "_dead_letters",
         "_domain",
+        "_flush",
         "_hold_output",
         "_indexes",
         "_restricted",
@@ -58,7 +66,9 @@ class StreamLifecycle:
         dead_letters: DeadLetterSubjects,
         advise: Callable[[int, Advisory], None],
         hold_output: Callable[[], None],
+        flush: Callable[[int], Awaitable[None]],
     ) -> None:
+        self._flush = flush
         self._hold_output = hold_output
         self._store = store
         self._domain = domain
@@ -116,10 +126,18 @@ class StreamLifecycle:
         try:
             while page:
                 self._register_consumers(account, stream, page)
-                page = await self._query_consumers(stream, after=page[-1].name) if len(page) == PAGE_SIZE else []
+                if len(page) < PAGE_SIZE:
+                    break
+                await self._wait_for_router(account)
+                page = await self._query_consumers(stream, after=page[-1].name)
         except ApiError:
             await self.stop_serving(stream.group, deleted=False)
             raise
+
+    async def _wait_for_router(self, account: Account) -> None:
+        """Let the router catch up. Other accounts' messages share its link, and would wait behind every batch in it."""
+        with trio.move_on_after(_ROUTER_WAIT_S):
+            await self._flush(account.number)
 
     async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
         page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=PAGE_SIZE))
@@ -187,7 +205,11 @@ class StreamLifecycle:
         stream.consumers = {}
         del self._indexes[group]
         self._store.unsubscribe(list(stream_subscriptions))
-        await for_each_batch(consumers, partial(self._unsubscribe_consumers, account, stream, deleted=deleted))
+        await for_each_batch(
+            consumers,
+            partial(self._unsubscribe_consumers, account, stream, deleted=deleted),
+            pause=partial(self._wait_for_router, account),
+        )
         if deleted:
             self._advise(account.number, advisories.stream_action(stream.name, "delete"))
 
@@ -202,7 +224,11 @@ class StreamLifecycle:
         if group in self._staged and not is_staged(stream.config):
             self._staged.discard(group)
             self._subscribe(account, stream, after)
-            await for_each_batch(list(stream.consumers.values()), partial(self._subscribe_consumers, account, stream))
+            await for_each_batch(
+                list(stream.consumers.values()),
+                partial(self._subscribe_consumers, account, stream),
+                pause=partial(self._wait_for_router, account),
+            )
             return
         self._store.unsubscribe(list(before - after))
         self._store.subscribe(list(after - before))

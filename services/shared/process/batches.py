@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
 import trio
@@ -15,9 +15,14 @@ PAGE_SIZE: Final = 256
 """The consumers that one query to the stream worker returns."""
 
 
-async def for_each_batch(items: Sequence[T], handle: Callable[[Sequence[T]], None]) -> None:
-    """Call `handle` with consecutive slices of `items`. Other tasks run between two calls."""
+async def for_each_batch(
+    items: Sequence[T],
+    handle: Callable[[Sequence[T]], None],
+    *,
+    pause: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+) -> None:
+    """Call `handle` with consecutive slices of `items`, and `pause` between two calls, so that other tasks run."""
     for start in range(0, len(items), BATCH_SIZE):
         if start:
-            await trio.lowlevel.checkpoint()
+            await pause()
         handle(items[start : start + BATCH_SIZE])

@@ -1,4 +1,4 @@
-"""A new leader loads a stream's consumers page by page."""
+"""A new leader loads a stream's consumers page by page, and an old one withdraws them in batches."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
+import trio.testing
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
@@ -14,7 +16,30 @@ from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Stream
 from services.shared.engine.messages import Subscription
 from services.shared.engine.queries import ConsumerDefinition, ConsumerDefinitions
+from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
 from services.shared.wire.jetstream_errors import ErrorCode
+
+ACCOUNT = Account("A", 1, is_system=False, limits=None)
+
+
+def ignore(*_: object, **__: object) -> tuple[()]:
+    return ()
+
+
+def make_lifecycle(store: Any, flush: Any) -> StreamLifecycle:
+    unused: Any = SimpleNamespace(start=ignore, stop=ignore, subscriptions=ignore)
+    return StreamLifecycle(
+        store, domain="", source_links=unused, dead_letters=unused, advise=ignore, hold_output=ignore, flush=flush
+    )
+
+
+def make_stream() -> Stream:
+    return Stream(StreamAssignment(account="A", group=1, config=StreamConfig(name="S", subjects=["s"]), created="t"))
+
+
+async def four_pages(group: int, page: ConsumerDefinitions) -> list[ConsumerDefinition]:
+    first = int(page.after[1:]) + 1 if page.after else 0
+    return [ConsumerDefinition(f"C{n:04}", "t", b"{}", 0) for n in range(first, min(first + page.limit, 4 * PAGE_SIZE))]
 
 
 async def test_stream_accepts_messages_while_loading_and_stops_if_that_fails() -> None:
@@ -26,15 +51,38 @@ async def test_stream_accepts_messages_while_loading_and_stops_if_that_fails() -
             raise ApiError(ErrorCode.UNAVAILABLE)
         return [ConsumerDefinition(f"C{n}", "t", b"{}", 0) for n in range(page.limit)]
 
-    def ignore(*_: object, **__: object) -> tuple[()]:
-        return ()
-
-    store: Any = SimpleNamespace(query=query, subscribe=subscribed.update, unsubscribe=subscribed.difference_update)
-    unused: Any = SimpleNamespace(start=ignore, stop=ignore, subscriptions=ignore)
-    lifecycle = StreamLifecycle(
-        store, domain="", source_links=unused, dead_letters=unused, advise=lambda *_: None, hold_output=lambda: None
-    )
-    stream = Stream(StreamAssignment(account="A", group=1, config=StreamConfig(name="S", subjects=["s"]), created="t"))
+    store = SimpleNamespace(query=query, subscribe=subscribed.update, unsubscribe=subscribed.difference_update)
+    lifecycle, stream = make_lifecycle(store, lambda _: trio.lowlevel.checkpoint()), make_stream()
     with pytest.raises(ApiError):
-        await lifecycle.serve(Account("A", 1, is_system=False, limits=None), stream)
+        await lifecycle.serve(ACCOUNT, stream)
     assert not subscribed and not stream.consumers and not lifecycle.consumer_index(stream).counted
+
+
+async def test_router_link_holds_the_subscriptions_of_one_batch_at_a_time() -> None:
+    """Other accounts' messages wait behind whatever is in the link."""
+    in_link: list[Subscription] = []
+    batches: list[int] = []
+
+    async def flush(account: int) -> None:
+        batches.append(sum(".MSG.NEXT." in each.subject for each in in_link))
+        in_link.clear()
+
+    store = SimpleNamespace(query=four_pages, subscribe=in_link.extend, unsubscribe=in_link.extend)
+    lifecycle = make_lifecycle(store, flush)
+    await lifecycle.serve(ACCOUNT, make_stream())
+    assert batches == [PAGE_SIZE] * 4
+    batches.clear()
+    await lifecycle.stop_serving(1, deleted=True)
+    await flush(ACCOUNT.number)
+    assert batches == [BATCH_SIZE] * (4 * PAGE_SIZE // BATCH_SIZE)
+
+
+async def test_frozen_router_does_not_keep_a_stream_from_leaving(autojump_clock: trio.testing.MockClock) -> None:
+    subscribed: set[Subscription] = set()
+    store = SimpleNamespace(query=four_pages, subscribe=subscribed.update, unsubscribe=subscribed.difference_update)
+    lifecycle = make_lifecycle(store, lambda _: trio.Event().wait())
+    with trio.fail_after(2):
+        await lifecycle.serve(ACCOUNT, make_stream())
+        assert subscribed
+        await lifecycle.stop_serving(1, deleted=False)
+    assert not subscribed
