@@ -4,21 +4,17 @@ use std::fmt;
 
 /// The version of a stream's entries and checkpoints. It also selects the rules by which an entry is applied, so that
 /// a replay, and a replica on an older release, reach the same state as the leader that proposed the entry.
+///
+/// A stored format that changes only files has no version here, and uses the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
+#[expect(missing_docs, reason = "`Rule` lists what each version adds")]
 pub enum Format {
-    /// Written until the operator finalizes the upgrade.
     V1 = 1,
-    /// Adds schedules, dead letters and further replicated consumer state. Stored formats 3 and 4 change only files, and
-    /// use this version too.
     V2 = 2,
-    /// Adds consumers that are ordered by key. Stored format 6 changes only files, and uses this version too.
     V5 = 5,
-    /// A full `discard: new` stream accepts a delete or purge marker that makes room, and a position can have parts.
     V7 = 7,
-    /// Adds sync intervals and watchers that start early. A lowered `max_msgs_per_subject` removes messages in sequence.
     V8 = 8,
-    /// No message of a staged stream expires, and a restore keeps more of a stream's and a consumer's state.
     V9 = 9,
 }
 
@@ -36,16 +32,93 @@ impl Format {
     pub fn for_store(store_format: u8) -> Self {
         Self::ALL.into_iter().rfind(|&format| format as u8 <= store_format).unwrap_or(Self::V1)
     }
+
+    /// Returns whether entries and checkpoints of this version follow the rule.
+    #[inline]
+    pub const fn has(self, rule: Rule) -> bool {
+        rule.holds_in(self as u8)
+    }
 }
 
-/// The first stored format whose WAL may have payload files. Entries and checkpoints keep their version.
-pub const PAYLOAD_FILES_FORMAT: u8 = 4;
+/// Something that a stored format does, and that the formats before it did not.
+///
+/// These constants are the table of all such differences. Code asks [`Format::has`] for a rule, and never compares versions.
+#[derive(Debug, Clone, Copy)]
+pub struct Rule {
+    /// The first stored format that follows the rule.
+    pub since: u8,
+}
 
-/// The first stored format whose checkpoints may have page files. Entries and checkpoints keep their version.
-pub const PAGE_FILES_FORMAT: u8 = 6;
+impl Rule {
+    /// A checkpoint names its version, and also has the batch limits, time zones, schedules and the progress of a restore.
+    pub const VERSIONED_CHECKPOINTS: Self = Self { since: 2 };
+    /// The log records the last sequence that its entries led to, so that a replay reaches the same one (ADR-0061).
+    pub const RECORDED_OUTCOMES: Self = Self { since: 2 };
+    /// A message may carry a schedule.
+    pub const SCHEDULES: Self = Self { since: 2 };
+    /// A consumer may send dead letters.
+    pub const DEAD_LETTERS: Self = Self { since: 2 };
+    /// An empty header value counts as absent, a malformed expected sequence matches none, and a status line is removed.
+    pub const STRICT_HEADERS: Self = Self { since: 2 };
+    /// A TTL is truncated to seconds and must not be zero, and `never` may be in any case.
+    pub const WHOLE_SECOND_TTLS: Self = Self { since: 2 };
+    /// A publish is checked in nats-server's order, and a counter's total is computed by those checks.
+    pub const ORDERED_ADMISSION: Self = Self { since: 2 };
+    /// Batches are checked as in nats-server, under limits that the log records, and may come through an import.
+    pub const STRICT_BATCHES: Self = Self { since: 2 };
+    /// A rollup whose own message was not kept removes all the others too.
+    pub const COMPLETE_ROLLUPS: Self = Self { since: 2 };
+    /// A delete marker is stored like a publish and never in a sealed stream, and a key-value purge entry counts as one.
+    pub const PUBLISHED_MARKERS: Self = Self { since: 2 };
+    /// A work queue keeps a consumed message while another consumer still needs it.
+    pub const WORK_QUEUES_KEEP_NEEDED: Self = Self { since: 2 };
+    /// Every kind of purge and rollup moves the consumers past what it removed.
+    pub const PURGES_MOVE_CONSUMERS: Self = Self { since: 2 };
+    /// A mirror or source checks its messages' order and the stream's limits, and keeps its progress after a restore.
+    pub const CHECKED_SOURCING: Self = Self { since: 2 };
+    /// A stream knows when it is inside a batch of restored messages.
+    pub const LOADING_IN_BATCHES: Self = Self { since: 2 };
+    /// A consumer starts, and may be reset to, where nats-server's does, also beyond the end of the stream.
+    pub const EXACT_START_POSITIONS: Self = Self { since: 2 };
+    /// Redelivery timers are replicated, so they outlast a leader change.
+    pub const LOGGED_TIMERS: Self = Self { since: 2 };
+    /// Before a consumer's filters change, the log records how far it has skipped.
+    pub const LOGGED_SKIPS: Self = Self { since: 2 };
+    /// Pausing or resuming a consumer updates the API level in its metadata.
+    pub const PAUSE_SETS_API_LEVEL: Self = Self { since: 2 };
 
-/// The first stored format whose WAL may have the gaps that overlapping writes leave.
-pub const OVERLAPPING_WRITES_FORMAT: u8 = 8;
+    /// The WAL may have payload files.
+    pub const PAYLOAD_FILES: Self = Self { since: 4 };
+
+    /// A consumer may be ordered by key.
+    pub const KEY_ORDER: Self = Self { since: 5 };
+
+    /// A checkpoint may have page files.
+    pub const PAGE_FILES: Self = Self { since: 6 };
+
+    /// A full `discard: new` stream accepts a delete or purge marker that makes room.
+    pub const MARKERS_MAKE_ROOM: Self = Self { since: 7 };
+
+    /// The WAL may have the gaps that overlapping writes leave.
+    pub const OVERLAPPING_WRITES: Self = Self { since: 8 };
+    /// A stream may have its own sync interval.
+    pub const SYNC_INTERVALS: Self = Self { since: 8 };
+    /// A watcher starts before its creation is in the log.
+    pub const EARLY_WATCHERS: Self = Self { since: 8 };
+    /// A lowered `max_msgs_per_subject` removes messages in sequence, instead of subject by subject.
+    pub const SUBJECT_LIMIT_IN_SEQUENCE: Self = Self { since: 8 };
+
+    /// No message of a staged stream expires.
+    pub const STAGED_MESSAGES_STAY: Self = Self { since: 9 };
+    /// A restore also keeps the last message's time and ID, and a consumer's initial sequences, reset and last ack.
+    pub const COMPLETE_RESTORES: Self = Self { since: 9 };
+
+    /// Returns whether a deployment with this stored format follows the rule.
+    #[inline]
+    pub const fn holds_in(self, store_format: u8) -> bool {
+        store_format >= self.since
+    }
+}
 
 /// Identifies a payload file, which holds large payloads for the records of one WAL segment (ADR-0053).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,7 +14,7 @@ use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, StreamState};
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
-use natsfleet_streams::formats::Format;
+use natsfleet_streams::formats::{Format, Rule};
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::STEP_WORK;
@@ -375,7 +375,8 @@ impl Replicas {
         let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) else { return false };
         self.to_propose.insert(group);
         let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
-        let prepared = (format >= Format::V2).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
+        let prepared =
+            format.has(Rule::STRICT_BATCHES).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
         let entry = replica.open_entry(self.now_ns, || self.buffer_pool.new_entry(batch.len(), self.now_ns));
         entry.push_records(&prepared.unwrap_or_default());
         entry.push_publishes(batch);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use natsfleet_streams::formats::Format;
+use natsfleet_streams::formats::Rule;
 use natsfleet_streams::store::{MemoryBlocks, StorageError};
 use natsfleet_streams::stream::{Effects, OpenError, OpenReport, Storage, Stream, StreamConfig, StreamSetup};
 
@@ -93,8 +93,9 @@ pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
     let mut changed: Vec<_> = replicas.iter().filter(|(_, replica)| replica.needs_checkpoint()).collect();
     changed.sort_unstable_by_key(|(group, replica)| (Reverse(replica.stream().bytes()), *group));
     let ranked = changed.into_iter().enumerate();
-    let due =
-        ranked.filter(|(rank, (_, replica))| *rank < FINAL_CHECKPOINTS_MAX || replica.stream().format() == Format::V1);
+    let due = ranked.filter(|(rank, (_, replica))| {
+        *rank < FINAL_CHECKPOINTS_MAX || !replica.stream().format().has(Rule::RECORDED_OUTCOMES)
+    });
     due.map(|(_, (group, _))| group).collect()
 }
 

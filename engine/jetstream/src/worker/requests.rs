@@ -3,7 +3,7 @@
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_driver::steps::{Activity, Entered};
 use natsfleet_streams::api::{ApiError, AuditEncoder};
-use natsfleet_streams::formats::{Format, OVERLAPPING_WRITES_FORMAT, PAGE_FILES_FORMAT, PAYLOAD_FILES_FORMAT};
+use natsfleet_streams::formats::{Format, Rule};
 
 use crate::exchange::events::unavailable;
 use crate::exchange::Request;
@@ -148,9 +148,9 @@ impl StreamWorker {
             Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
 
             Operation::SetFormat { version } => {
-                self.has_payload_files = version >= PAYLOAD_FILES_FORMAT;
-                self.raft.allow_overlapping_writes(version >= OVERLAPPING_WRITES_FORMAT);
-                self.dirs.allow_page_files(version >= PAGE_FILES_FORMAT);
+                self.has_payload_files = Rule::PAYLOAD_FILES.holds_in(version);
+                self.raft.allow_overlapping_writes(Rule::OVERLAPPING_WRITES.holds_in(version));
+                self.dirs.allow_page_files(Rule::PAGE_FILES.holds_in(version));
                 self.proposer.set_format(Format::for_store(version))
             }
             Operation::SetGuarantees { allows_sync_intervals, reads_locally } => {

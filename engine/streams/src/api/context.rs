@@ -3,7 +3,7 @@
 use natsfleet_core::collections::hash::Rng;
 
 use super::{Address, Effects, RefusedPublishes, StreamConfig, StreamSetup};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 
 /// A larger clock change counts as a step. For smaller skew, as between leaders, the stream clock pauses instead.
 pub const CLOCK_STEP_NS: i64 = 5_000_000_000;
@@ -36,7 +36,7 @@ impl StreamContext<'_> {
     #[inline]
     pub(crate) fn marker_ttl_ns(&self) -> i64 {
         match self.config.subject_delete_marker_ttl {
-            ns @ 1.. if self.format >= Format::V2 => ns - ns % 1_000_000_000,
+            ns @ 1.. if self.format.has(Rule::WHOLE_SECOND_TTLS) => ns - ns % 1_000_000_000,
             ns => ns,
         }
     }

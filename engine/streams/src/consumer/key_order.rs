@@ -11,7 +11,7 @@ use super::progress::TAKEOVER_GRACE_NS;
 use super::{Consumer, ConsumerContext};
 use crate::api::{BlockingKey, StreamContext};
 use crate::encoding::binary::{Reader, Writer};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Store};
 
 /// A report names this many keys of a consumer, and this much of each.
@@ -28,7 +28,7 @@ impl Consumer {
 
     /// Starts or ends ordering, as the metadata says. Before format 5, that has no effect.
     pub(super) fn configure_order(&mut self, format: Format) {
-        let is_ordered = format >= Format::V5 && KeyRule::of(&self.config).is_some();
+        let is_ordered = format.has(Rule::KEY_ORDER) && KeyRule::of(&self.config).is_some();
         self.position.passed_over = is_ordered.then(Box::default);
         self.leader.key_search = None;
     }

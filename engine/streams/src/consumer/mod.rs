@@ -59,7 +59,7 @@ use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Filter, Step, Store, Tally};
 pub(crate) use early::EarlyStart;
 use holds::Holds;
@@ -291,7 +291,7 @@ impl Consumer {
         }
         // The API refuses such a change, after which the position would not say what is left to deliver.
         let (rule, previous_rule) = (KeyRule::of(&self.config), KeyRule::of(&previous));
-        let is_reordered = ctx.format >= Format::V5
+        let is_reordered = ctx.format.has(Rule::KEY_ORDER)
             && (rule != previous_rule || (rule.is_some() && self.config.filters() != previous.filters()));
         if is_reordered {
             self.configure_order(ctx.format);
@@ -327,7 +327,7 @@ impl Consumer {
         self.paused_until_ns = if until_ns > ctx.time_ns { until_ns } else { i64::MIN };
         self.config.pause_until =
             if until_ns == i64::MIN { String::new() } else { crate::encoding::times::format_time(until_ns) };
-        if ctx.format >= Format::V2 {
+        if ctx.format.has(Rule::PAUSE_SETS_API_LEVEL) {
             self.config.refresh_api_level();
         }
         self.stored_config = encode_config(&self.config);
@@ -432,9 +432,9 @@ impl Consumer {
             return false;
         }
         let mut is_outside_filter = false;
-        let is_v2 = ctx.format >= Format::V2;
-        self.position.has_timers = is_v2;
-        let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
+        let has_timers = ctx.format.has(Rule::LOGGED_TIMERS);
+        self.position.has_timers = has_timers;
+        let sent_ns = if has_timers { ctx.time_ns } else { 0 };
         self.leader.delivered_ns = ctx.time_ns;
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
         let (committed, gap_end) = (self.position.committed.stream, self.pass_over_gap());
@@ -448,7 +448,7 @@ impl Consumer {
                 if seq > self.earlier_filter_until {
                     self.tally.on_read(self.position.unread_from(), seq, || store.contains(seq));
                 }
-                if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || store.contains(seq)) && is_v2 {
+                if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || store.contains(seq)) && has_timers {
                     removed.push((consumer_seq, seq));
                 }
                 if self.config.ack_policy == AckPolicy::None {

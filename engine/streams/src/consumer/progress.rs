@@ -10,7 +10,7 @@ use crate::api::{Effects, StreamContext};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::store::BlockStorage;
 
 /// A message's timer was restarted. Followed by the start time, the NAK delay and the ack's reply subject.
@@ -45,7 +45,7 @@ impl Consumer {
         if self.position.pending.first().is_some_and(|oldest| oldest.seq == seq) {
             self.leader.activity.postponed_ns = ctx.now_ns.saturating_add(delay_ns);
         }
-        if ctx.format < Format::V2 {
+        if !ctx.format.has(Rule::LOGGED_TIMERS) {
             return confirm_ack(reply, ctx);
         }
         self.propose_progress(TIMER, seq, &[&ctx.now_ns.to_le_bytes(), &delay_ns.to_le_bytes(), reply], ctx.out);
@@ -55,7 +55,7 @@ impl Consumer {
     pub(crate) fn prepare_update(&mut self, config: &ConsumerConfig, ctx: &mut StreamContext<'_>) {
         self.record_deliveries(ctx.out);
         let has_skipped = self.leader.scanned_to > self.position.delivered.stream && !self.is_ordered();
-        if ctx.format >= Format::V2 && has_skipped && config.filters() != self.config.filters() {
+        if ctx.format.has(Rule::LOGGED_SKIPS) && has_skipped && config.filters() != self.config.filters() {
             self.propose_progress(SKIP, self.leader.scanned_to, &[], ctx.out);
         }
     }

@@ -16,7 +16,7 @@ use super::{Consumer, ConsumerContext};
 use crate::api::{Effects, StreamSetup};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Store, Tally, MESSAGE_WORK, UNKNOWN_SUBJECT};
 
 /// Entries in the timer heap beyond two per consumer. Deleted consumers leave theirs behind.
@@ -515,11 +515,15 @@ impl Consumers {
         out.open().extend_from_slice(&(self.list.len() as u32 - self.early_count).to_le_bytes());
         let runs: Vec<_> = self.list.encoded().collect();
         runs.iter().flat_map(|run| &run.states).for_each(|piece| out.share(piece));
-        runs.iter().filter(|_| format >= Format::V2).flat_map(|run| &run.timers).for_each(|piece| out.share(piece));
+        runs.iter()
+            .filter(|_| format.has(Rule::LOGGED_TIMERS))
+            .flat_map(|run| &run.timers)
+            .for_each(|piece| out.share(piece));
     }
 
     pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
-        let numbers: Vec<u32> = self.list.names().values().copied().filter(|_| format >= Format::V2).collect();
+        let numbers: Vec<u32> =
+            self.list.names().values().copied().filter(|_| format.has(Rule::LOGGED_TIMERS)).collect();
         numbers.into_iter().try_for_each(|number| self.list.get_mut(number)?.restore_timers(rest))
     }
 

@@ -6,7 +6,7 @@ use super::position::Position;
 use crate::api::StreamContext;
 use crate::api::{ConsumerConfig, DeliverPolicy};
 use crate::encoding::times::parse_time;
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::store::{BlockStorage, Filter, LastMessages, Step, Store, Unfinished};
 
 /// The search for the messages with which a new consumer starts. It ends before the consumer is created.
@@ -40,7 +40,7 @@ impl InitialSearch {
 
 /// Returns whether every message counts as the last of its subject.
 fn has_only_last_messages(ctx: &StreamContext<'_>) -> bool {
-    ctx.format >= Format::V2 && ctx.config.max_msgs_per_subject == 1
+    ctx.format.has(Rule::EXACT_START_POSITIONS) && ctx.config.max_msgs_per_subject == 1
 }
 
 impl Position {
@@ -54,17 +54,17 @@ impl Position {
     ) -> Self {
         let totals = store.totals();
         let (first, last, end) = (totals.first_seq, totals.last_seq, totals.last_seq + 1);
-        let (is_v1, is_filtered) = (ctx.format < Format::V2, !config.filters().is_empty());
+        let (is_exact, is_filtered) = (ctx.format.has(Rule::EXACT_START_POSITIONS), !config.filters().is_empty());
         let mut position = Self { policy: config.ack_policy, ..Self::default() };
         let next = match config.deliver_policy {
             DeliverPolicy::All => first,
             DeliverPolicy::New => end,
 
             // Format 1 starts at the end of the stream if the policy selects no message.
-            DeliverPolicy::Last if is_v1 => last_match(filter, store).unwrap_or(end),
-            DeliverPolicy::ByStartSequence if is_v1 => config.opt_start_seq.clamp(first.min(end), end),
-            DeliverPolicy::ByStartTime if is_v1 => seq_at_start_time(config, store),
-            DeliverPolicy::LastPerSubject if is_v1 => position.limit_to(initial_seqs, last).unwrap_or(end),
+            DeliverPolicy::Last if !is_exact => last_match(filter, store).unwrap_or(end),
+            DeliverPolicy::ByStartSequence if !is_exact => config.opt_start_seq.clamp(first.min(end), end),
+            DeliverPolicy::ByStartTime if !is_exact => seq_at_start_time(config, store),
+            DeliverPolicy::LastPerSubject if !is_exact => position.limit_to(initial_seqs, last).unwrap_or(end),
 
             DeliverPolicy::Last if is_filtered => last_match(filter, store).unwrap_or(first),
             DeliverPolicy::Last => last.max(first),

@@ -5,7 +5,7 @@ use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
 use crate::api::{ConsumerState, InitialMessages, OrderedState, Part, PendingMessage};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Step, Store, Unfinished, SEQUENCE_MAX};
 
 /// A consumer's state for a backup, as far as it is collected. No entry may be applied until it is complete.
@@ -84,12 +84,13 @@ impl Consumer {
         format: Format,
     ) -> bool {
         let replaces = matches!(state.part, None | Some(Part::First));
-        let initial = state.initial.as_ref().filter(|_| format >= Format::V9);
+        let initial = state.initial.as_ref().filter(|_| format.has(Rule::COMPLETE_RESTORES));
         let ordered = state.ordered.as_deref().filter(|_| self.is_ordered());
         let state = ordered.map_or(state, |ordered| &ordered.state);
-        let before_start = if format >= Format::V2 { self.config.opt_start_seq.saturating_sub(1) } else { 0 };
+        let before_start =
+            if format.has(Rule::EXACT_START_POSITIONS) { self.config.opt_start_seq.saturating_sub(1) } else { 0 };
         // A reset can put a consumer ahead of its stream. It then has no delivery.
-        let was_reset = format >= Format::V9 && state.delivered.consumer == 0;
+        let was_reset = format.has(Rule::COMPLETE_RESTORES) && state.delivered.consumer == 0;
         let seq_max = if was_reset { SEQUENCE_MAX } else { store.totals().last_seq.max(before_start) };
         let delivered = SequencePair { stream: state.delivered.stream.min(seq_max), ..state.delivered };
         if replaces {
@@ -101,7 +102,7 @@ impl Consumer {
         self.leader.num_pending = None;
         let position = &mut self.position;
         (position.delivered, position.committed, position.ack_floor) = (delivered, delivered, delivered);
-        position.has_timers = format >= Format::V2;
+        position.has_timers = format.has(Rule::LOGGED_TIMERS);
         let has_initial = position.has_initial_left();
         if position.policy == AckPolicy::None {
             return has_initial;
@@ -126,7 +127,7 @@ impl Consumer {
         if let Some(first) = position.pending.first() {
             position.ack_floor = SequencePair { stream: state.ack_floor.stream.min(first.seq - 1), ..state.ack_floor };
             self.leader.ack_due_ns = now_ns;
-        } else if format >= Format::V9
+        } else if format.has(Rule::COMPLETE_RESTORES)
             && position.policy == AckPolicy::All
             && state.ack_floor.stream == delivered.stream
         {

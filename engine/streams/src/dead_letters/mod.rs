@@ -15,7 +15,7 @@ use crate::api::{ApiError, Effects, StreamContext, StreamSetup};
 use crate::consumer::{Consumers, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{push_record, RecordKind};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::publish::Ingest;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
@@ -60,7 +60,7 @@ impl DeadLetters {
     /// Enables dead letters once the stream's format can store them.
     #[inline]
     pub(crate) fn follow_format(&mut self, format: Format, consumers: &mut Consumers) {
-        if !self.is_enabled && format >= Format::V2 {
+        if !self.is_enabled && format.has(Rule::DEAD_LETTERS) {
             self.is_enabled = true;
             self.outbox.update_gates(consumers, false);
         }
@@ -116,7 +116,7 @@ impl DeadLetters {
     }
 
     pub(crate) fn save(&self, format: Format, out: &mut Vec<u8>) {
-        if format >= Format::V2 {
+        if format.has(Rule::DEAD_LETTERS) {
             self.outbox.save(&mut Writer(out));
             self.inbox.save(&mut Writer(out));
         }
@@ -129,7 +129,7 @@ impl DeadLetters {
         rest: &mut Reader<'_>,
         contents: &mut Contents<impl BlockStorage>,
     ) -> Option<()> {
-        if format >= Format::V2 {
+        if format.has(Rule::DEAD_LETTERS) {
             self.outbox.restore(rest, contents)?;
             self.inbox.restore(rest)?;
         }

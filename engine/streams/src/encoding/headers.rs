@@ -1,6 +1,6 @@
 //! Parsing of `Nats-*` publish headers, and header block encoding.
 
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 
 /// The headers that affect how a stream stores a message.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl<'a> PublishHeaders<'a> {
         if headers.is_empty() {
             return Self::default();
         }
-        Self::parse_fields(headers, format >= Format::V2)
+        Self::parse_fields(headers, format.has(Rule::STRICT_HEADERS))
     }
 
     fn parse_fields(headers: &'a [u8], is_strict: bool) -> Self {
@@ -183,7 +183,7 @@ pub(crate) fn parse_ttl(ttl: &[u8]) -> Option<Ttl> {
 
 /// Like `parse_ttl`. From format 2 on, `never` may be in any case, a duration is truncated to seconds, and zero is invalid.
 pub(crate) fn parse_ttl_as(ttl: &[u8], format: Format) -> Option<Ttl> {
-    if format == Format::V1 {
+    if !format.has(Rule::WHOLE_SECOND_TTLS) {
         return parse_ttl(ttl);
     }
     if ttl.eq_ignore_ascii_case(b"never") {

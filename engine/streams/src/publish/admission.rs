@@ -13,7 +13,7 @@ use super::Ingest;
 use crate::api::{ApiError, Discard, StreamContext};
 use crate::encoding::headers::{parse_ttl_as, push_line, push_with, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::retention::Contents;
 use crate::schedule::ScheduleHeaders;
 use crate::store::BlockStorage;
@@ -147,7 +147,7 @@ impl Candidate<'_> {
             return check_message_size(message, config).map(|()| Admission::Accepted(StoreDirectives::default()));
         }
         let checks = match self.staged {
-            _ if ctx.format == Format::V1 => format1::CHECKS,
+            _ if !ctx.format.has(Rule::ORDERED_ADMISSION) => format1::CHECKS,
             None if config.num_replicas <= 1 => UNREPLICATED,
             _ => REPLICATED_OR_BATCHED,
         };
@@ -222,13 +222,14 @@ impl Candidate<'_> {
                 Check::Room | Check::Totals if config.discard == Discard::New => {
                     let (size, rolls_up) =
                         (contents.size_of(&directives.rewrite(message)), directives.rollup.is_some());
-                    let may_make_room = ctx.format >= Format::V7 && self.staged.is_none();
+                    let may_make_room = ctx.format.has(Rule::MARKERS_MAKE_ROOM) && self.staged.is_none();
                     if may_make_room && makes_room(contents.store(), config, message, size) {
                         continue;
                     }
                     if matches!(check, Check::Totals) {
                         check_totals(contents.store(), config, message.subject, size, rolls_up, staged)?;
-                    } else if ctx.format == Format::V1 || !contents.lacks_interest(message.subject, ctx) {
+                    } else if !ctx.format.has(Rule::ORDERED_ADMISSION) || !contents.lacks_interest(message.subject, ctx)
+                    {
                         check_discard_new(contents.store_mut(), config, message.subject, size, rolls_up, staged)?;
                     }
                 }
@@ -236,7 +237,7 @@ impl Candidate<'_> {
                 _ => {}
             }
         }
-        if headers.schedules && self.staged.is_none() && config.num_replicas <= 1 && ctx.format >= Format::V2 {
+        if headers.schedules && self.staged.is_none() && config.num_replicas <= 1 && ctx.format.has(Rule::SCHEDULES) {
             check_message_size(&directives.rewrite(message), config)?; // with the added rollup header
         }
         Ok(Admission::Accepted(directives))

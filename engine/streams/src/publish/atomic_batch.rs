@@ -16,7 +16,7 @@ use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{push_line, push_with, push_without, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -49,13 +49,13 @@ impl AtomicBatches {
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
         let id = publish_headers.batch.unwrap_or_default();
-        if ctx.format >= Format::V2 {
+        if ctx.format.has(Rule::STRICT_BATCHES) {
             check_before_batch(message, ctx.config)?;
         }
         require(ctx.config.allow_atomic, ErrorCode::AtomicDisabled)?;
         require((1..=ID_BYTES_MAX).contains(&id.len()), ErrorCode::AtomicIdInvalid)?;
         let batch_seq = publish_headers.batch_seq.ok_or(ErrorCode::AtomicSequenceMissing)?;
-        if ctx.format == Format::V1 {
+        if !ctx.format.has(Rule::STRICT_BATCHES) {
             format1::before_staging(self, id, batch_seq, publish_headers, ctx)?;
         }
         // An end-of-batch message commits without being stored.
@@ -99,7 +99,7 @@ impl AtomicBatches {
             return Ok(PublishOutcome::Staged);
         }
         let batch = self.batches.remove(id).unwrap_or_default();
-        if is_end && ctx.format == Format::V1 {
+        if is_end && !ctx.format.has(Rule::STRICT_BATCHES) {
             return commit(&format1::mark_last_as_commit(&batch.messages), false, ingest, contents, ctx);
         }
         commit(&batch.messages, is_end, ingest, contents, ctx)
@@ -204,7 +204,7 @@ fn commit(
             continue;
         }
         last = ingest.store_admitted(&message, &headers, &directives, contents, ctx);
-        if ctx.format == Format::V1 {
+        if !ctx.format.has(Rule::ORDERED_ADMISSION) {
             // A counter of that format reads its total when it is stored, and the total is pinned only for this call.
             contents.finish_removals(ctx);
         }

@@ -16,7 +16,7 @@ use crate::api::{ApiError, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_digits, without_header, PublishHeaders};
 use crate::entry::InboundMessage;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -197,9 +197,9 @@ pub(super) fn parse_reply(reply: &[u8], format: Format) -> Option<BatchReply<'_>
         b"ok" => false,
         _ => return None,
     };
-    let ack_interval = match format {
-        Format::V1 => std::str::from_utf8(tokens.next()?).ok().and_then(|text| text.parse::<u16>().ok()).map(u64::from),
-        _ => parse_digits(tokens.next()?),
+    let ack_interval = match format.has(Rule::STRICT_BATCHES) {
+        false => std::str::from_utf8(tokens.next()?).ok().and_then(|text| text.parse::<u16>().ok()).map(u64::from),
+        true => parse_digits(tokens.next()?),
     };
     let ack_interval = ack_interval.filter(|&ack_interval| ack_interval > 0).unwrap_or(DEFAULT_ACK_INTERVAL);
     let id = tokens.next()?;
@@ -244,7 +244,7 @@ impl FastBatches {
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
         let publish_headers = &PublishHeaders::parse_as(message.headers, ctx.format);
-        if ctx.format == Format::V1 {
+        if !ctx.format.has(Rule::STRICT_BATCHES) {
             return format1::publish_fast(&mut self.batches, message, publish_headers, ingest, contents, ctx);
         }
         check_before_batch(message, ctx.config)?;
@@ -319,7 +319,7 @@ impl FastBatches {
             {
                 out.extend_from_slice(&part.to_le_bytes());
             }
-            if format >= Format::V2 {
+            if format.has(Rule::STRICT_BATCHES) {
                 out.push(batch.fail_on_gap.into());
                 push_string(out, &batch.reply);
             }
@@ -332,8 +332,11 @@ impl FastBatches {
             let (batch_seq, next_ack_at, ack_interval) = (rest.u64()?, rest.u64()?, rest.u64()?);
             let (requested_interval, count, last_seq) = (rest.u64()?, rest.u64()?, rest.u64()?);
             let last_active_ns = rest.i64()?;
-            let (fail_on_gap, reply) =
-                if format >= Format::V2 { (rest.u8()? == 1, rest.string()?.to_vec()) } else { (false, Vec::new()) };
+            let (fail_on_gap, reply) = if format.has(Rule::STRICT_BATCHES) {
+                (rest.u8()? == 1, rest.string()?.to_vec())
+            } else {
+                (false, Vec::new())
+            };
             self.batches.insert(
                 id,
                 FastBatch {

@@ -15,7 +15,7 @@ use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::retention::Contents;
 use crate::schedule::{ScheduleHeaders, PURGE};
 use crate::store::{BlockStorage, Step, Unfinished};
@@ -110,7 +110,7 @@ impl Ingest {
         ctx: &mut StreamContext<'_>,
     ) -> u64 {
         let seq = match publish_headers.increment {
-            Some(increment) if ctx.format == Format::V1 => {
+            Some(increment) if !ctx.format.has(Rule::ORDERED_ADMISSION) => {
                 let payload = counter_payload(contents.store_mut(), inbound.subject, increment);
                 self.store_message(&InboundMessage { payload: &payload, ..*inbound }, directives.ttl, contents, ctx)
             }
@@ -256,7 +256,7 @@ fn roll_up(
     contents: &mut Contents<impl BlockStorage>,
     ctx: &StreamContext<'_>,
 ) {
-    let keep = u64::from(ctx.format == Format::V1 || contents.store().contains(seq));
+    let keep = u64::from(!ctx.format.has(Rule::COMPLETE_ROLLUPS) || contents.store().contains(seq));
     match rollup {
         // Clients purge a key prefix by publishing a rollup to a wildcard subject.
         Rollup::Subject if has_wildcard(subject) => {

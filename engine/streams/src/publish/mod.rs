@@ -32,7 +32,7 @@ use crate::api::{compile_transform, ApiError, ClockStep, StreamConfig, StreamCon
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{without_header, without_status, PublishHeaders};
 use crate::entry::InboundMessage;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 use admission::{Admission, Candidate};
@@ -82,7 +82,7 @@ impl Publisher {
         ctx: &mut StreamContext<'_>,
     ) {
         // Clients would take a delivered message with a status for a control message.
-        let stripped = without_status(inbound.headers).filter(|_| ctx.format >= Format::V2);
+        let stripped = without_status(inbound.headers).filter(|_| ctx.format.has(Rule::STRICT_HEADERS));
         let inbound = &InboundMessage { headers: stripped.as_deref().unwrap_or(inbound.headers), ..*inbound };
         let outcome = self.with_transform(inbound, contents.store().totals().last_seq, |publisher, message| {
             publisher.process_publish(message, ingest, contents, ctx)
@@ -125,7 +125,9 @@ impl Publisher {
         if is_fast_batch(inbound.reply) {
             return self.fast_batches.publish(inbound, inbound.reply, &self.limits, ingest, contents, ctx);
         }
-        if let Some(state) = imported_batch_reply(inbound.reply, inbound.headers).filter(|_| ctx.format >= Format::V2) {
+        if let Some(state) =
+            imported_batch_reply(inbound.reply, inbound.headers).filter(|_| ctx.format.has(Rule::STRICT_BATCHES))
+        {
             let headers = &without_header(inbound.headers, b"Nats-Request-Info");
             let message = &InboundMessage { headers, ..*inbound };
             return self.fast_batches.publish(message, state.as_bytes(), &self.limits, ingest, contents, ctx);
@@ -220,7 +222,7 @@ impl Publisher {
     pub(crate) fn save(&self, ingest: &Ingest, format: Format, out: &mut Vec<u8>) {
         self.atomic_batches.save(out);
         self.fast_batches.save(format, out);
-        if format >= Format::V2 {
+        if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.limits.write(out);
             ingest.zones.save(out);
         }
@@ -229,7 +231,7 @@ impl Publisher {
     pub(crate) fn restore(&mut self, ingest: &mut Ingest, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         self.atomic_batches.restore(rest)?;
         self.fast_batches.restore(format, rest)?;
-        if format >= Format::V2 {
+        if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.limits = AppliedLimits::read(rest)?;
             ingest.zones.restore(rest)?;
         }

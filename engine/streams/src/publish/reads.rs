@@ -7,7 +7,7 @@ use super::Publisher;
 use crate::api::StreamContext;
 use crate::encoding::headers::{without_status, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Halt, LastMatch, Step, Store, Unfinished};
 
@@ -27,7 +27,7 @@ impl Publisher {
         if !ctx.config.allow_msg_counter && !ctx.config.allow_msg_schedules {
             return Ok(());
         }
-        let stripped = without_status(inbound.headers).filter(|_| ctx.format >= Format::V2);
+        let stripped = without_status(inbound.headers).filter(|_| ctx.format.has(Rule::STRICT_HEADERS));
         let inbound = &InboundMessage { headers: stripped.as_deref().unwrap_or(inbound.headers), ..*inbound };
         self.with_transform(inbound, store.totals().last_seq, |publisher, message| {
             if let Some(seq) = ctx.config.allow_msg_counter.then(|| store.last_for_entry(message.subject)).flatten() {

@@ -6,7 +6,7 @@ use crate::api::{Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Halt, Step, Unfinished, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
@@ -90,7 +90,9 @@ impl<B: BlockStorage> Contents<B> {
         ctx: &mut StreamContext<'_>,
         mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
     ) -> Result<(), Halt> {
-        if self.is_expiry_suspended(ctx.config) || (ctx.format >= Format::V9 && ctx.config.is_staged()) {
+        if self.is_expiry_suspended(ctx.config)
+            || (ctx.format.has(Rule::STAGED_MESSAGES_STAY) && ctx.config.is_staged())
+        {
             return Ok(());
         }
         while let Some(seq) = self.expiry.next_past_deadline(ctx.time_ns) {
@@ -120,7 +122,7 @@ impl<B: BlockStorage> Contents<B> {
         self.store.await_index_of(seq, step)?;
         self.store.prepare_removal(seq)?;
         let is_last = || self.store.subject_of(seq).and_then(|id| self.store.subject(id)).is_some_and(|s| s.count == 1);
-        if ctx.marker_ttl_ns() <= 0 || (ctx.config.sealed && ctx.format != Format::V1) || !is_last() {
+        if ctx.marker_ttl_ns() <= 0 || (ctx.config.sealed && ctx.format.has(Rule::PUBLISHED_MARKERS)) || !is_last() {
             return Ok(None);
         }
         self.store.await_message(seq, step)?;
@@ -144,7 +146,7 @@ impl<B: BlockStorage> Contents<B> {
             let headers =
                 format!("NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: {ttl}\r\nNats-Rollup: sub\r\n\r\n");
             let marker = InboundMessage { subject: &subject, headers: headers.as_bytes(), ..InboundMessage::default() };
-            if ctx.format == Format::V1 {
+            if !ctx.format.has(Rule::PUBLISHED_MARKERS) {
                 self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx.is_leader);
             } else {
                 store_marker(&marker, self, ctx);
@@ -156,8 +158,8 @@ impl<B: BlockStorage> Contents<B> {
 /// Returns whether a message records the removal of its subject. From format 2 on, a key-value purge entry does.
 fn is_marker(headers: &[u8], format: Format) -> bool {
     fields(headers).any(|field| match field {
-        (b"Nats-Marker-Reason", reason) => !reason.is_empty() || format == Format::V1,
-        (b"KV-Operation", b"PURGE") => format >= Format::V2,
+        (b"Nats-Marker-Reason", reason) => !reason.is_empty() || !format.has(Rule::PUBLISHED_MARKERS),
+        (b"KV-Operation", b"PURGE") => format.has(Rule::PUBLISHED_MARKERS),
         _ => false,
     })
 }

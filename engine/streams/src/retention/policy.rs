@@ -17,7 +17,7 @@ use super::Contents;
 use crate::api::{Retention, StreamContext};
 use crate::consumer::{AckRecord, RemovedSeqs};
 use crate::encoding::binary::Reader;
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::store::{BlockStorage, Step, SubjectId, Unfinished};
 
 /// Up to this many consumed messages are released at once, which needs no allocation.
@@ -62,7 +62,8 @@ impl<B: BlockStorage> Contents<B> {
             Retention::Limits => false,
             Retention::WorkQueue => {
                 cause == ReleaseCause::Consumed
-                    && (ctx.format == Format::V1 || !self.consumers.any_needs(seq, subject.name()))
+                    && (!ctx.format.has(Rule::WORK_QUEUES_KEEP_NEEDED)
+                        || !self.consumers.any_needs(seq, subject.name()))
             }
             Retention::Interest => !self.consumers.any_needs(seq, subject.name()),
         };

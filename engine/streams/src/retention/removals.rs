@@ -6,7 +6,7 @@
 use super::policy::Release;
 use super::{Cause, Contents, DELETED, NO_ADVISORY};
 use crate::api::StreamContext;
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::store::{BlockStorage, Filter, Step, SubjectId, Tally, Unfinished};
 
 /// A removal with its progress.
@@ -75,7 +75,7 @@ impl<B: BlockStorage> Contents<B> {
         match (seq, keep) {
             (0, 0) => self.remove_before(totals.last_seq + 1),
             (0, keep) if keep < totals.messages => self.remove_before(self.store.nth_message(totals.messages - keep)),
-            (0, _) if ctx.format == Format::V1 => {}
+            (0, _) if !ctx.format.has(Rule::PURGES_MOVE_CONSUMERS) => {}
             (0, _) => self.consumers.on_purged(totals.first_seq),
             (seq, _) => self.remove_before(seq),
         }
@@ -123,7 +123,7 @@ impl<B: BlockStorage> Contents<B> {
             Removal::Matching(purge) => self.continue_purge(purge, step, ctx)?,
             Removal::RollUp { subject, keep } => {
                 self.trim_subject_in_steps(subject, *keep, step, ctx)?;
-                if ctx.format >= Format::V2 {
+                if ctx.format.has(Rule::PURGES_MOVE_CONSUMERS) {
                     self.consumers.on_rolled_up(subject, &self.store);
                 }
             }
@@ -156,7 +156,7 @@ impl<B: BlockStorage> Contents<B> {
             self.remove(seq, if total == 1 { DELETED } else { NO_ADVISORY }, ctx);
             (*next, *removed) = (seq + 1, *removed + 1);
         }
-        if ctx.format >= Format::V2 {
+        if ctx.format.has(Rule::PURGES_MOVE_CONSUMERS) {
             let first_match = if *keep == 0 { None } else { self.store.next_in_steps(filter, *next, step)? };
             let totals = self.store.totals();
             self.consumers.on_subject_purged(subject, first_match.unwrap_or(totals.last_seq + 1), totals.first_seq);
@@ -195,7 +195,7 @@ impl<B: BlockStorage> Contents<B> {
             scan.next_seq = Some(seq + 1);
             let subject = self.store.subject_of(seq).and_then(|id| self.store.subject(id));
             let Some(subject) = subject.filter(|subject| subject.count > limit) else { continue };
-            if ctx.format >= Format::V8 || self.consumers.len() == 0 {
+            if ctx.format.has(Rule::SUBJECT_LIMIT_IN_SEQUENCE) || self.consumers.len() == 0 {
                 scan.exceeding -= u64::from(subject.count == limit + 1);
                 self.remove_for(seq, Cause::Replaced, ctx);
             } else {

@@ -28,7 +28,7 @@ use serde_json::Value;
 use crate::api::{ApiError, AttachSource, Effects, SourceView, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::publish::Ingest;
 use crate::retention::{Contents, Loading};
 use crate::store::BlockStorage;
@@ -123,7 +123,7 @@ impl Sourcing {
         let Some(sourced) = SourcedMessage::read(body) else { return };
         let SourcedMessage { key, seq, identity, previous, .. } = sourced;
         if key == RESTORED {
-            if ctx.format >= Format::V2 {
+            if ctx.format.has(Rule::LOADING_IN_BATCHES) {
                 contents.set_loading(Loading::InBatch, ctx.time_ns);
             }
             return unchecked::store(&sourced, true, ingest, contents, ctx);
@@ -133,7 +133,7 @@ impl Sourcing {
         let last_seq = progress.seq_of(identity, ctx.format);
         let outcome = if seq <= last_seq {
             Outcome::Stored
-        } else if ctx.format == Format::V1 || sourced.message.subject.is_empty() {
+        } else if !ctx.format.has(Rule::CHECKED_SOURCING) || sourced.message.subject.is_empty() {
             unchecked::store(&sourced, origin.is_mirror(), ingest, contents, ctx);
             Outcome::Stored
         } else if previous > last_seq {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::SourcedMessage;
 use crate::encoding::binary::{push_string, Reader};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 
 /// The clocks of the nodes that have led an origin are assumed to differ by less than this.
 const CLOCK_SKEW_NS: i64 = 60_000_000_000;
@@ -45,7 +45,7 @@ pub(super) struct SourceProgress {
 impl SourceProgress {
     /// Returns the last sequence stored from the origin with this identity. A restore leaves the identity unknown.
     pub(super) fn seq_of(&self, identity: &[u8], format: Format) -> u64 {
-        let is_same = self.identity == identity || (format >= Format::V2 && self.identity.is_empty());
+        let is_same = self.identity == identity || (format.has(Rule::CHECKED_SOURCING) && self.identity.is_empty());
         if is_same {
             self.seq
         } else {

@@ -3,7 +3,7 @@
 use super::record::{RESTORED, WITH_MESSAGE_ID};
 use super::SourcedMessage;
 use crate::api::StreamContext;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::publish::Ingest;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
@@ -32,7 +32,11 @@ fn skip_deleted(
     format: Format,
 ) {
     let store = contents.store_mut();
-    if format >= Format::V9 && sourced.key == RESTORED && sourced.time_ns > 0 && sourced.seq > store.totals().last_seq {
+    if format.has(Rule::COMPLETE_RESTORES)
+        && sourced.key == RESTORED
+        && sourced.time_ns > 0
+        && sourced.seq > store.totals().last_seq
+    {
         store.skip_to(sourced.seq - 1);
         store.skip_message(sourced.time_ns);
         ingest.set_last_id(None);
@@ -54,7 +58,7 @@ fn store_at_origin_seq(
     let (id, ttl) = sourced.id_and_ttl(ctx.config);
     contents.store_mut().skip_to(seq - 1);
     contents.append(message, time_ns, ttl, ctx.is_leader);
-    if ctx.format >= Format::V9 && key == RESTORED {
+    if ctx.format.has(Rule::COMPLETE_RESTORES) && key == RESTORED {
         ingest.set_last_id(id);
     }
     let is_recent = ctx.time_ns.saturating_sub(time_ns) < ctx.config.duplicate_window;

@@ -13,7 +13,7 @@ use crate::consumer::InitialSearch;
 use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::publish::send_rejection;
 use crate::sourcing::SourcedMessage;
 use crate::store::{BlockStorage, Halt, LastMatch, Step, MESSAGE_WORK};
@@ -112,10 +112,10 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.time_ns() == i64::MIN {
             self.adopt_first_seq(data);
         }
-        if self.env.format() == Format::V1 && format >= Format::V2 {
+        if !self.env.format().has(Rule::VERSIONED_CHECKPOINTS) && format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.begin_format2();
         }
-        if self.env.format() < Format::V5 && format >= Format::V5 {
+        if !self.env.format().has(Rule::KEY_ORDER) && format.has(Rule::KEY_ORDER) {
             self.contents.consumers_mut().begin_format5();
         }
         self.contents.consumers_mut().begin_entry(time_ns);

@@ -10,7 +10,7 @@ use crate::api::{Retention, StreamConfig, StreamSetup};
 use crate::dead_letters::DeadLetters;
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::Pieces;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
@@ -223,7 +223,7 @@ impl<B: BlockStorage> Stream<B> {
     fn save(&mut self) -> Pieces {
         let (format, mut pieces) = (self.env.format(), Pieces::default());
         let out = pieces.open();
-        if format > Format::V1 {
+        if format.has(Rule::VERSIONED_CHECKPOINTS) {
             out.extend_from_slice(&VERSION_MARKER);
             out.push(format as u8);
         }
@@ -236,7 +236,7 @@ impl<B: BlockStorage> Stream<B> {
         let out = pieces.open();
         self.sourcing.save(out);
         self.publisher.save(&self.ingest, format, out);
-        if format >= Format::V2 {
+        if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.save_format2(&mut pieces);
         }
         self.ingest.save_window(&mut pieces);
@@ -253,7 +253,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.consumers_mut().save(Format::V1, &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
         let [mut window, mut deadlines, mut schedules] = <[Pieces; 3]>::default();
-        if format >= Format::V2 {
+        if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.save_format2(&mut schedules);
         }
         self.contents.expiry().save_deadlines(&mut deadlines);
@@ -294,7 +294,7 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.restore_deadlines(rest)?;
         self.sourcing.restore(rest)?;
         self.publisher.restore(&mut self.ingest, self.env.format(), rest)?;
-        if self.env.format() >= Format::V2 {
+        if self.env.format().has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.restore_format2(rest)?;
         }
         self.ingest.restore_window(rest)?;

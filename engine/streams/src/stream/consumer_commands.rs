@@ -5,7 +5,7 @@ use super::Stream;
 use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, StreamContext};
 use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, InitialSearch};
 use crate::encoding::times::{format_time, parse_time};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -146,7 +146,8 @@ impl Reset {
                 ByStartSequence => {}
                 ByStartTime => {
                     let start = parse_time(&consumer.config.opt_start_time).unwrap_or(i64::MIN);
-                    let end = (ctx.format >= Format::V2).then_some(contents.store().totals().last_seq + 1);
+                    let end =
+                        ctx.format.has(Rule::EXACT_START_POSITIONS).then_some(contents.store().totals().last_seq + 1);
                     if contents.store_mut().pinned_seq_at(start).or(end).is_some_and(|first| self.seq < first) {
                         return reject("below start time");
                     }

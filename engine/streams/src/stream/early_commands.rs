@@ -10,7 +10,7 @@ use super::consumer_commands::view;
 use super::Stream;
 use crate::api::{Command, CommandReply, Effects, Retention, StreamContext};
 use crate::consumer::{Consumer, InitialSearch};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::store::BlockStorage;
 
 /// With more of them uncommitted, the log has stalled, and further commands wait for it.
@@ -58,7 +58,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Like `submit_command`, but responds at once. Returns false and does nothing if the command must wait for the log.
     /// No command of `submit_command` may be pending, because it could change the result.
     pub fn submit_early(&mut self, command: &Command, request_id: u64, now_ns: i64, out: &mut Effects) -> bool {
-        let is_possible = self.format() >= Format::V8
+        let is_possible = self.format().has(Rule::EARLY_WATCHERS)
             // The initial configuration is applied, and consumers do not decide which messages the stream keeps.
             && self.env.time_ns() > i64::MIN
             && self.config().retention == Retention::Limits

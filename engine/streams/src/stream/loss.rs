@@ -9,7 +9,7 @@ use super::Stream;
 use crate::api::Effects;
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, RecordKind};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::retention::Loading;
 use crate::store::{BlockStorage, SeqSet};
 
@@ -57,7 +57,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.contents.loading() != Loading::Idle && self.stall().is_none() {
             return;
         }
-        if self.format() >= Format::V2 && self.replay.includes(self.applied() + 1) {
+        if self.format().has(Rule::RECORDED_OUTCOMES) && self.replay.includes(self.applied() + 1) {
             self.replay.propose_extent(out);
         }
         let command = Command::EndBatch { remove: seqs.ranges().map(|range| range.into_inner().into()).collect() };

@@ -10,7 +10,7 @@ use super::Stream;
 use crate::api::Effects;
 use crate::encoding::binary::{Reader, Writer};
 use crate::entry::{self, push_record, EntryBuilder, RecordKind};
-use crate::formats::Format;
+use crate::formats::Rule;
 use crate::publish::{OUTCOME_RECORD, REPLAYED_RECORD};
 use crate::retention::Loading;
 use crate::store::{BlockStorage, SeqSet, Unreadable};
@@ -109,7 +109,7 @@ impl<B: BlockStorage> Stream<B> {
     pub fn record_outcome(&mut self, entry: &mut EntryBuilder) {
         let (index, last_seq) = (self.applied(), self.store().totals().last_seq);
         // A stream with a backlog may be in the middle of an entry.
-        let is_recordable = self.format() >= Format::V2 && self.backlog_bytes() == 0;
+        let is_recordable = self.format().has(Rule::RECORDED_OUTCOMES) && self.backlog_bytes() == 0;
         if last_seq != self.replay.recorded_seq && is_recordable && !entry.has_only_time() {
             self.replay.recorded_seq = last_seq;
             entry.push_record(RecordKind::Publisher, |body| {

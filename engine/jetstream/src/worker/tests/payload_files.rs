@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use natsfleet_streams::formats::PAYLOAD_FILES_FORMAT;
+use natsfleet_streams::formats::Rule;
 
 use super::*;
 
@@ -17,7 +17,7 @@ impl Cluster {
     fn finalized(count: u32, config: &str) -> (Self, Placement) {
         let (mut cluster, placement) = Self::with(count, config);
         for node in 1..=count {
-            cluster.worker(node).submit(Operation::SetFormat { version: PAYLOAD_FILES_FORMAT }, 0);
+            cluster.worker(node).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since }, 0);
         }
         cluster.publish_numbered(1..=1);
         (cluster, placement)
@@ -86,7 +86,7 @@ fn large_batch_is_written_once_and_replayed_from_its_payload_file() {
 #[test]
 fn store_that_is_not_finalized_gets_no_payload_files() {
     let (mut cluster, _) = Cluster::with_stream(1);
-    cluster.worker(1).submit(Operation::SetFormat { version: PAYLOAD_FILES_FORMAT - 1 }, 0);
+    cluster.worker(1).submit(Operation::SetFormat { version: Rule::PAYLOAD_FILES.since - 1 }, 0);
     cluster.publish_numbered(1..=1);
     cluster.publish_numbered(2..=BATCH);
     assert!(cluster.payload_files(1).is_empty() && cluster.has_on_disk("log", "log", 2));
