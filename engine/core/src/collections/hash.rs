@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use siphasher::sip::SipHasher24;
+
 /// Hash state seeded by the I/O driver at startup. The seed prevents crafted collisions and makes simulations
 /// reproducible.
 pub type SeededState = foldhash::quality::SeedableRandomState;
@@ -43,41 +45,7 @@ impl Rng {
 
 /// Computes SipHash-2-4, a keyed hash for values that must be unguessable.
 pub fn siphash(key: (u64, u64), message: &[u8]) -> u64 {
-    let mut v = [
-        key.0 ^ 0x736f_6d65_7073_6575,
-        key.1 ^ 0x646f_7261_6e64_6f6d,
-        key.0 ^ 0x6c79_6765_6e65_7261,
-        key.1 ^ 0x7465_6462_7974_6573,
-    ];
-    let mut words = message.chunks_exact(8);
-    for word in words.by_ref() {
-        absorb(&mut v, word.iter().rev().fold(0, |number, &b| number << 8 | u64::from(b)));
-    }
-    let last = words.remainder().iter().rev().fold(0, |number, &b| number << 8 | u64::from(b));
-    absorb(&mut v, last | (message.len() as u64) << 56);
-    v[2] ^= 0xff;
-    (0..4).for_each(|_| sip_round(&mut v));
-    v[0] ^ v[1] ^ v[2] ^ v[3]
-}
-
-fn absorb(v: &mut [u64; 4], word: u64) {
-    v[3] ^= word;
-    sip_round(v);
-    sip_round(v);
-    v[0] ^= word;
-}
-
-fn sip_round([a, b, c, d]: &mut [u64; 4]) {
-    *a = a.wrapping_add(*b);
-    *b = b.rotate_left(13) ^ *a;
-    *a = a.rotate_left(32);
-    *c = c.wrapping_add(*d);
-    *d = d.rotate_left(16) ^ *c;
-    *a = a.wrapping_add(*d);
-    *d = d.rotate_left(21) ^ *a;
-    *c = c.wrapping_add(*b);
-    *b = b.rotate_left(17) ^ *c;
-    *c = c.rotate_left(32);
+    SipHasher24::new_with_keys(key.0, key.1).hash(message)
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Describes a connection in message traces and JetStream advisories, from the metadata that the control plane set.
 
+use jiff::Timestamp;
 use serde_json::{Map, Value};
-use time::format_description::well_known::Rfc3339;
-use time::OffsetDateTime;
 
 use crate::connections::Conn;
 use crate::monitoring::TracedConn;
@@ -86,6 +85,5 @@ impl Conn {
 }
 
 fn format_time(unix_ns: &Value) -> Option<Value> {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(unix_ns.as_i64()?.into()).ok()?;
-    time.format(&Rfc3339).ok().map(Into::into)
+    Timestamp::from_nanosecond(unix_ns.as_i64()?.into()).ok().map(|time| time.to_string().into())
 }

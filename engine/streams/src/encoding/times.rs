@@ -1,7 +1,8 @@
 //! Formatting and parsing of RFC 3339 timestamps and Go-style durations.
 
-use time::format_description::well_known::Rfc3339;
-use time::OffsetDateTime;
+use jiff::civil::{date, DateTime};
+use jiff::fmt::temporal::DateTimePrinter;
+use jiff::Timestamp;
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_S: i64 = 86_400;
@@ -12,8 +13,8 @@ pub const UNSET: &str = "0001-01-01T00:00:00Z";
 /// Writes a UTC timestamp without trailing fractional zeros, as Go does.
 pub fn push_time(out: &mut Vec<u8>, time_ns: i64) {
     // Neither step can fail: an i64 covers only the years 1677 to 2262, and the output is a Vec.
-    if let Ok(time) = OffsetDateTime::from_unix_timestamp_nanos(time_ns.into()) {
-        let _ = time.format_into(out, &Rfc3339);
+    if let Ok(time) = Timestamp::from_nanosecond(time_ns.into()) {
+        let _ = DateTimePrinter::new().print_timestamp(&time, out);
     }
 }
 
@@ -28,40 +29,62 @@ pub fn format_time(time_ns: i64) -> String {
 }
 
 /// Parses RFC 3339. Out-of-range times saturate, and [`UNSET`] becomes `i64::MIN`.
+///
+/// It also accepts a day past the end of its month and an offset above 23:59. Stored commands can contain both, and
+/// every release must apply them alike.
 pub fn parse_time(text: &str) -> Option<i64> {
-    // Unlike Go, the `time` crate accepts any separator and leap seconds.
-    if !matches!(text.get(10..11)?, "T" | "t") || text.get(17..19)? == "60" {
-        return None;
-    }
-    let (time, carry_s) = match OffsetDateTime::parse(text, &Rfc3339) {
-        Ok(time) => (time, 0),
-        Err(_) => parse_with_carry(text)?,
-    };
-    let time_ns = (time.unix_timestamp() + carry_s).saturating_mul(SECOND_NS);
-    Some(time_ns.saturating_add(time.nanosecond().into()))
+    ParsedTime::parse(text).map(|time| time.ns)
 }
 
-/// Like [`parse_time`], but rejects lower-case letters and dates that do not exist.
+/// Like [`parse_time`], but rejects lower-case letters, and dates and offsets that do not exist.
 pub fn parse_strict_time(text: &str) -> Option<i64> {
-    parse_time(text).filter(|_| !text.contains(['t', 'z']) && OffsetDateTime::parse(text, &Rfc3339).is_ok())
+    ParsedTime::parse(text).filter(|time| time.exists && !text.contains(['t', 'z'])).map(|time| time.ns)
 }
 
-/// Accepts a day past the end of its month or an offset above 23:59. Stored commands can contain both, and every
-/// release must apply them alike. Returns the time on the first of the month in UTC, and the seconds to add.
-#[cold]
-fn parse_with_carry(text: &str) -> Option<(OffsetDateTime, i64)> {
-    let number = |digits: &str| digits.parse::<i64>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    let day = number(text.get(8..10)?).filter(|day| (1..=31).contains(day))?;
-    let (local, zone) = text.split_at_checked(text.rfind(['Z', 'z', '+', '-'])?)?;
-    let offset_s = match zone.as_bytes() {
-        b"Z" | b"z" => 0,
-        [sign @ (b'+' | b'-'), _, _, b':', _, _] => {
-            (number(zone.get(1..3)?)? * 60 + number(zone.get(4..)?)?) * if *sign == b'+' { 60 } else { -60 }
+struct ParsedTime {
+    ns: i64,
+    /// The day and the offset are within their ranges.
+    exists: bool,
+}
+
+impl ParsedTime {
+    /// Splits the fields here, because jiff's parser accepts forms of ISO 8601 that Go rejects, and rejects long fractions.
+    fn parse(text: &str) -> Option<Self> {
+        let (head, rest) = text.as_bytes().split_first_chunk::<19>()?;
+        if !matches!(head, [_, _, _, _, b'-', _, _, b'-', _, _, b'T' | b't', _, _, b':', _, _, b':', _, _]) {
+            return None;
         }
-        _ => return None,
-    };
-    let first = OffsetDateTime::parse(&format!("{}01{}Z", local.get(..8)?, local.get(10..)?), &Rfc3339).ok()?;
-    Some((first, (day - 1) * DAY_S - offset_s))
+        let field = |start: usize| number(&head[start..start + 2]).map(|value| value as i8);
+        let month_start =
+            DateTime::new(number(&head[..4])? as i16, field(5)?, 1, field(11)?, field(14)?, field(17)?, 0).ok()?;
+        let day = field(8).filter(|day| (1..=31).contains(day))?;
+        let (fraction_ns, zone) = split_fraction(rest)?;
+        let (sign, hours, minutes) = match zone {
+            b"Z" | b"z" => (1, 0, 0),
+            [sign @ (b'+' | b'-'), _, _, b':', _, _] => {
+                (if *sign == b'+' { 1 } else { -1 }, number(&zone[1..3])?, number(&zone[4..])?)
+            }
+            _ => return None,
+        };
+        let local_s = month_start.duration_since(date(1970, 1, 1).into()).as_secs() + i64::from(day - 1) * DAY_S;
+        let unix_s = local_s - sign * (hours * 60 + minutes) * 60;
+        Some(Self {
+            ns: unix_s.saturating_mul(SECOND_NS).saturating_add(fraction_ns),
+            exists: day <= month_start.days_in_month() && hours < 24 && minutes < 60,
+        })
+    }
+}
+
+/// Returns the nanoseconds of an optional fraction, and what follows it. Digits after the ninth are ignored.
+fn split_fraction(text: &[u8]) -> Option<(i64, &[u8])> {
+    let Some(text) = text.strip_prefix(b".") else { return Some((0, text)) };
+    let (digits, rest) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let digits = &digits[..digits.len().min(9)];
+    (!digits.is_empty()).then_some((number(digits)? * 10_i64.pow(9 - digits.len() as u32), rest))
+}
+
+fn number(digits: &[u8]) -> Option<i64> {
+    digits.iter().try_fold(0, |sum, byte| byte.is_ascii_digit().then(|| sum * 10 + i64::from(byte - b'0')))
 }
 
 /// A duration as Go prints it: `1m30s`, `1.5s`, `250ms`.
