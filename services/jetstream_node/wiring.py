@@ -183,7 +183,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         dead_letters=dead_letters,
         advise=publisher.advise,
         hold_output=wakeups.hold,
-        flush=interest.flush,
+        wait_for_router=interest.flush_briefly,
     )
     local = Announcement(
         node_id=worker.peer_id.node,

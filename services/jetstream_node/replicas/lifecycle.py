@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
-
-import trio
 
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
@@ -32,22 +29,19 @@ from services.shared.process.batches import PAGE_SIZE, for_each_batch
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 
-_ROUTER_WAIT_S: Final = 0.05
-"""The longest wait for the router between two batches of consumers. A frozen router must not keep a stream from moving."""
-
 
 class StreamLifecycle:
     """Keeps the registry's consumers and the stream worker's subscriptions up to date.
 
     `hold_output` delays subscriptions and publishes until the end of the event loop's turn, to send them together.
-    `flush` waits until the router has processed what an account has sent so far.
+    `wait_for_router` runs between two batches of an account's consumers. Other accounts' messages share the link to the
+    router, and would otherwise wait behind all the batches.
     """
 
     __slots__ = (
         "_advise",
         "_dead_letters",
         "_domain",
-        "_flush",
         "_hold_output",
         "_indexes",
         "_restricted",
@@ -55,6 +49,7 @@ class StreamLifecycle:
         "_source_links",
         "_staged",
         "_store",
+        "_wait_for_router",
     )
 
     def __init__(
@@ -66,9 +61,9 @@ class StreamLifecycle:
         dead_letters: DeadLetterSubjects,
         advise: Callable[[int, Advisory], None],
         hold_output: Callable[[], None],
-        flush: Callable[[int], Awaitable[None]],
+        wait_for_router: Callable[[int], Awaitable[None]],
     ) -> None:
-        self._flush = flush
+        self._wait_for_router = wait_for_router
         self._hold_output = hold_output
         self._store = store
         self._domain = domain
@@ -128,16 +123,11 @@ class StreamLifecycle:
                 self._register_consumers(account, stream, page)
                 if len(page) < PAGE_SIZE:
                     break
-                await self._wait_for_router(account)
+                await self._wait_for_router(account.number)
                 page = await self._query_consumers(stream, after=page[-1].name)
         except ApiError:
             await self.stop_serving(stream.group, deleted=False)
             raise
-
-    async def _wait_for_router(self, account: Account) -> None:
-        """Let the router catch up. Other accounts' messages share its link, and would wait behind every batch in it."""
-        with trio.move_on_after(_ROUTER_WAIT_S):
-            await self._flush(account.number)
 
     async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
         page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=PAGE_SIZE))
@@ -208,7 +198,7 @@ class StreamLifecycle:
         await for_each_batch(
             consumers,
             partial(self._unsubscribe_consumers, account, stream, deleted=deleted),
-            pause=partial(self._wait_for_router, account),
+            pause=partial(self._wait_for_router, account.number),
         )
         if deleted:
             self._advise(account.number, advisories.stream_action(stream.name, "delete"))
@@ -227,7 +217,7 @@ class StreamLifecycle:
             await for_each_batch(
                 list(stream.consumers.values()),
                 partial(self._subscribe_consumers, account, stream),
-                pause=partial(self._wait_for_router, account),
+                pause=partial(self._wait_for_router, account.number),
             )
             return
         self._store.unsubscribe(list(before - after))

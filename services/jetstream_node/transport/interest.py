@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine.messages import CONTROL_PLANE_WATCH
+
+_BRIEF_WAIT_S: Final = 0.05
 
 
 class InterestWatches:
@@ -36,6 +39,11 @@ class InterestWatches:
     async def flush(self, account: int) -> None:
         """Wait until the router has processed everything sent to it so far."""
         await self._wait(account, "_", lambda interested: True)
+
+    async def flush_briefly(self, account: int) -> None:
+        """Like `flush`, but give up soon, so that a frozen router does not keep a stream from changing its leader."""
+        with trio.move_on_after(_BRIEF_WAIT_S):
+            await self.flush(account)
 
     async def wait_confirmed(self, request: Callable[[int], None]) -> None:
         """Call `request` with a new watch ID, and wait until the router confirms under that ID."""

@@ -14,6 +14,7 @@ from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.engine.messages import Subscription
 from services.shared.engine.queries import ConsumerDefinition, ConsumerDefinitions
 from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
@@ -29,7 +30,13 @@ def ignore(*_: object, **__: object) -> tuple[()]:
 def make_lifecycle(store: Any, flush: Any) -> StreamLifecycle:
     unused: Any = SimpleNamespace(start=ignore, stop=ignore, subscriptions=ignore)
     return StreamLifecycle(
-        store, domain="", source_links=unused, dead_letters=unused, advise=ignore, hold_output=ignore, flush=flush
+        store,
+        domain="",
+        source_links=unused,
+        dead_letters=unused,
+        advise=ignore,
+        hold_output=ignore,
+        wait_for_router=flush,
     )
 
 
@@ -80,7 +87,7 @@ async def test_router_link_holds_the_subscriptions_of_one_batch_at_a_time() -> N
 async def test_frozen_router_does_not_keep_a_stream_from_leaving(autojump_clock: trio.testing.MockClock) -> None:
     subscribed: set[Subscription] = set()
     store = SimpleNamespace(query=four_pages, subscribe=subscribed.update, unsubscribe=subscribed.difference_update)
-    lifecycle = make_lifecycle(store, lambda _: trio.Event().wait())
+    lifecycle = make_lifecycle(store, InterestWatches(SimpleNamespace(watch=ignore, unwatch=ignore)).flush_briefly)
     with trio.fail_after(2):
         await lifecycle.serve(ACCOUNT, make_stream())
         assert subscribed
