@@ -133,7 +133,7 @@ def _read_status(path: str) -> Status:
 def _find_run_dirs(temp_dir: str) -> list[str]:
     """A cluster is listed whole, with its stopped nodes, as long as one of them is running."""
     default = os.path.join(UP_DATA_DIR, "run")
-    cluster = sorted(glob.glob(os.path.join(UP_DATA_DIR, "cluster", "*", "run")))
+    cluster = sorted(filter(os.path.isdir, glob.glob(os.path.join(UP_DATA_DIR, "cluster", "*", "run"))))
     is_cluster_running = any(_read_status(path).summary["pid"] for path in cluster)
     temporary = [path for path in list_temp_run_dirs(temp_dir) if not is_linked(path)]
     return [default] * bool(read_records(default)) + cluster * is_cluster_running + temporary

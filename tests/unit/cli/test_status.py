@@ -1,5 +1,11 @@
 """Tests for `natsfleet status`."""
 
+import os
+from pathlib import Path
+
+import pytest
+
+from services.cli import status as status_command
 from services.cli.status import describe_node
 from services.shared.process.readiness import ReadinessRecord
 
@@ -29,3 +35,18 @@ def test_missing_or_dead_role_is_not_ready() -> None:
 def test_node_is_down_without_supervisor() -> None:
     status = describe_node({"router": ROUTER}, alive=frozenset({"router"}), run_dir="x/run")
     assert (status.lines, status.is_up) == (("no node is running in x/run",), False)
+
+
+def test_script_that_starts_the_cluster_is_not_taken_for_a_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """`make cluster` links `deploy/cluster`, with its script `run`, beside the nodes' directories."""
+    monkeypatch.chdir(tmp_path)
+    os.makedirs("data/cluster/n1/run")
+    os.makedirs("data/cluster/cluster")
+    Path("data/cluster/cluster/run").touch()
+    records = {"supervisor": NODE, "router": ROUTER, "monitor": MONITOR}
+    monkeypatch.setattr(status_command, "read_records", lambda path: records if "n1" in path else {})
+    monkeypatch.setattr(status_command, "is_running", lambda record, run_dir: True)
+    assert status_command.print_status(["--roles-only"], environ={"TMPDIR": str(tmp_path)}) == 0
+    assert "no node" not in capsys.readouterr().out
