@@ -19,7 +19,9 @@ COPY bench/loadgen bench/loadgen
 # The engine is compiled beside empty stand-ins, so that a change to Python or the README reuses this layer.
 RUN mkdir -p services/shared/engine && touch README.md services/__init__.py \
     && /build/bin/maturin build --release --locked --out /engine-only
-COPY README.md ./
+COPY deploy/write_notices.py deploy/
+RUN python3 deploy/write_notices.py
+COPY README.md LICENSE ./
 COPY docs/runbook.md docs/
 COPY services services
 RUN /build/bin/maturin build --release --locked --out /wheels
