@@ -8,20 +8,22 @@ PREVIOUS_RELEASE := d21e9285977d33a0c9c77be6c5a69be3bd9e615b
 OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
-# Link-time optimization of the engine. Tests and lint use `off`, which cuts build time by a quarter. Other targets then
-# rebuild with `thin`.
-LTO ?= $(if $(filter lint,$(MAKECMDGOALS)),off,thin)
+# The engine's Cargo profile (engine/Cargo.toml). `release` takes several times as long to build, and is for what is shipped
+# or measured. Set PROFILE=release to run any other target with it.
+PROFILE ?= $(if $(filter wheel bench performance,$(MAKECMDGOALS)),release,dev)
+SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: FORCE up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
+.PHONY: FORCE server up cluster wheel build test test-all test-docker test-pythons oracle faults fuzz lint tools bench performance lock clean help check-prerequisites check-lint-prerequisites check-test-prerequisites
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
 
 check-prerequisites:
+	@test $(SYSTEM) = Linux || { echo "natsfleet runs only on Linux, and this is $(SYSTEM). Run it in a container:"; echo '  docker run -p 4222:4222 -p 8222:8222 "$$(docker build -q -f deploy/Dockerfile .)" -js -m 8222'; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { echo "natsfleet needs Python 3.11 or newer as '$(PYTHON)'. Debian/Ubuntu: apt-get install python3 python3-venv"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "natsfleet needs Python's venv module. Debian/Ubuntu: apt-get install python3-venv"; exit 1; }
 	@command -v cc >/dev/null || { echo "natsfleet needs a C compiler. Debian/Ubuntu: apt-get install build-essential"; exit 1; }
@@ -39,25 +41,31 @@ $(VENV)/.builder: requirements.lock | check-prerequisites
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock maturin
 	@touch $@
 
-$(VENV)/.deps: requirements.lock $(VENV)/.builder
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements.lock
+$(VENV)/.runtime: requirements.lock pyproject.toml $(VENV)/.builder
+	$(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' >$@.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock -r $@.txt
 	@touch $@
 
-$(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter thin-off,$(LTO)-$(shell cat $(VENV)/.native 2>/dev/null)),FORCE)
-	. $(BIN)/activate && CARGO_PROFILE_RELEASE_LTO=$(LTO) maturin develop --release --skip-install $$(test -t 2 || echo --quiet)
-	@echo $(LTO) >$@
+# The test tools. Python compiles the few of their modules that are used when it first imports them.
+$(VENV)/.deps: $(VENV)/.runtime
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -r requirements.lock
+	@touch $@
+
+$(VENV)/.native: $(VENV)/.builder $(RUST_SOURCES) pyproject.toml $(if $(filter $(PROFILE),$(shell cat $(VENV)/.native 2>/dev/null)),,FORCE)
+	. $(BIN)/activate && maturin develop --profile $(PROFILE) --skip-install $$(test -t 2 || echo --quiet)
+	@echo $(PROFILE) >$@
 
 FORCE: ;
 
 # The launcher. -IS skips site initialization, which saves 1.5 ms per start and narrows the window for a
 # KeyboardInterrupt. Until the server installs its signal handlers, SIGINT exits without a traceback.
-$(BIN)/natsfleet: $(VENV)/.native $(VENV)/.deps Makefile
+$(BIN)/natsfleet: $(VENV)/.native $(VENV)/.runtime Makefile
 	@printf '#!%s -IS\nimport _signal\n_signal.signal(_signal.SIGINT, _signal.SIG_DFL)\nimport sys\nsys.path[:0] = ["%s"]\nsys.path += ["%s"]\nfrom services.cli.main import main\n\nsys.exit(main())\n' \
 	    '$(CURDIR)/$(BIN)/python' '$(CURDIR)' "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("platlib"))')" >$@
 	@chmod +x $@
 
 # Precompile bytecode. Otherwise a process that cannot write .pyc files uses 45 ms more CPU on every start.
-$(VENV)/.bytecode: $(VENV)/.deps $(PYTHON_SOURCES)
+$(VENV)/.bytecode: $(VENV)/.runtime $(PYTHON_SOURCES)
 	@$(BIN)/python -m compileall -q services
 	@touch $@
 
@@ -66,18 +74,23 @@ $(VENV)/.generated: $(VENV)/.deps $(RUST_SOURCES) $(wildcard spec/*.py spec/*.to
 	@$(BIN)/python spec/generate.py --check
 	@touch $@
 
-build: $(VENV)/.generated $(VENV)/.native $(BIN)/natsfleet $(VENV)/.bytecode ## Build the engine into .venv
+server: $(BIN)/natsfleet $(VENV)/.bytecode ## Build the server into .venv
 
-up: build ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
+build: $(VENV)/.generated server ## Build the server, and install what its tests and benchmarks need
+
+up: server ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)
 
-cluster: build ## Build and start the three nodes of docker-compose.yml as plain processes, with data in ./data/cluster
+cluster: server ## Build and start the three nodes of docker-compose.yml as plain processes, with data in ./data/cluster
 	@exec deploy/cluster/run $(BIN)/natsfleet data/cluster
 
+LICENSE-THIRD-PARTY: deploy/write_notices.py engine/Cargo.lock | check-prerequisites
+	$(PYTHON) deploy/write_notices.py
+
 # Installed as in the image, with only the run-time dependencies.
-.tools/installed/.wheel: $(VENV)/.native $(shell find services -type f -not -name '*.pyc' -not -name '*.so')
+.tools/installed/.wheel: $(VENV)/.native LICENSE-THIRD-PARTY $(shell find services -type f -not -name '*.pyc' -not -name '*.so')
 	@rm -rf dist
-	. $(BIN)/activate && CARGO_PROFILE_RELEASE_LTO=$$(cat $(VENV)/.native) maturin build --release --locked --quiet --out dist
+	. $(BIN)/activate && maturin build --profile $(PROFILE) --locked --quiet --out dist
 	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip uninstall --quiet --quiet --yes natsfleet
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint requirements.lock dist/*.whl
@@ -103,11 +116,11 @@ wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for 
 	cd .tools/collector && go build -mod=mod -gcflags='all=-N -l' -o ../bin/otelcol .
 
 test: check-lint-prerequisites ## Build, then run the checks and the quick tests. Needs no root, Go or browser
-	@$(MAKE) --no-print-directory --jobs=2 build LTO=off
+	@$(MAKE) --no-print-directory --jobs=2 build PROFILE=$(PROFILE)
 	.ci/stages quick
 
 test-all: check-test-prerequisites ## Build, then run the tests that `make test` leaves out. Needs root
-	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
+	@$(MAKE) --no-print-directory --jobs=2 build tools wheel PROFILE=$(PROFILE)
 	.ci/stages rest
 
 test-docker: build tools wheel ## Run the container tests on this host's Docker engine instead of the stand-in. Needs root, and ports 4222 to 8225 free
@@ -156,7 +169,7 @@ tools: $(VENV)/.deps ## Install the pinned third-party tools that the tests use
 bench: build ## Run all benchmarks against natsfleet and nats-server
 	bench/compare
 
-performance: build tools wheel ## Measure every figure of docs/performance.md and rewrite its tables and chart. Takes over an hour; needs root
+performance: build tools wheel ## Measure the figures of docs/performance.md, and rewrite its tables and chart. Takes over an hour; needs root
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m bench.report
 
 lock: ## Refresh requirements.lock from what is installed in .venv

@@ -52,11 +52,11 @@ def nats_server_version(binary: Path) -> str:
 
 
 def our_command() -> tuple[str, ...]:
-    """Return the base command that starts natsfleet. Rebuild the engine first if it is a test build."""
+    """Return the base command that starts natsfleet. Rebuild the engine first if it is not a release build."""
     program, engine = (REPOSITORY / ".venv" / name for name in ("bin/natsfleet", ".native"))
-    if engine.exists() and engine.read_text().strip() == "off":
+    if engine.exists() and engine.read_text().strip() != "release":
         print("building the engine in release mode ...", file=sys.stderr)
-        subprocess.run(["make", "--silent", "build"], cwd=REPOSITORY, check=True, stdout=sys.stderr)
+        subprocess.run(["make", "--silent", "build", "PROFILE=release"], cwd=REPOSITORY, check=True, stdout=sys.stderr)
     if not program.exists():
         raise MissingPrerequisiteError(f"{program.relative_to(REPOSITORY)} not found; run `make build` first")
     return (str(program), "server")
