@@ -1,4 +1,4 @@
-"""Measures every figure of docs/performance.md, and rewrites its tables and the README's chart.
+"""Runs the benchmarks of docs/performance.md, and rewrites its summary, its tables and the README's chart.
 
     python -m bench.report [--results DIRECTORY]
 
@@ -19,8 +19,9 @@ from pathlib import Path
 
 import msgspec
 
+from bench.comparison.history import current_commit
 from bench.kit.prerequisites import REPOSITORY, our_command
-from bench.report import chart, page
+from bench.report import chart, page, summary
 from bench.report.figures import Result
 
 PAGE = REPOSITORY / "docs" / "performance.md"
@@ -75,6 +76,7 @@ def main() -> int:
     parser.add_argument("--results", type=Path, default=REPOSITORY / "bench" / "results", metavar="DIRECTORY")
     directory = parser.parse_args().results / fingerprint_build()
     directory.mkdir(parents=True, exist_ok=True)
+    commit = current_commit()  # now, because the tree can change during the run
     cases, commands = page.list_cases(PAGE.read_text()), page.list_commands(PAGE.read_text())
     results = measure_cases(cases, directory)
     outputs = {command: output for command in commands if (output := read_output(command, directory)) is not None}
@@ -82,5 +84,5 @@ def main() -> int:
         print("The page is unchanged, because these benchmarks failed:", *failed, sep="\n  ", file=sys.stderr)
         return 1
     CHART.write_text(chart.draw(results))
-    PAGE.write_text(page.fill_tables(page.fill_blocks(PAGE.read_text(), outputs), results.get))
+    PAGE.write_text(summary.fill(page.fill_tables(page.fill_blocks(PAGE.read_text(), outputs), results.get), commit))
     return 0

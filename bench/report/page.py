@@ -37,6 +37,15 @@ def list_cases(page: str) -> list[str]:
     return list(dict.fromkeys(cases))
 
 
+def read_rows(page: str) -> dict[str, dict[str, str]]:
+    """Return the cells of the tables of cases, by case and heading. A case with several rows gets its first."""
+    rows: dict[str, dict[str, str]] = {}
+    for table in _CASE_TABLE.finditer(page):
+        for row in _split_rows(table):
+            rows.setdefault(row["Case"].strip("`"), row)
+    return rows
+
+
 def fill_blocks(page: str, outputs: Mapping[str, str]) -> str:
     """Replace the content of each block with its command and that command's output."""
 
@@ -51,12 +60,16 @@ def fill_tables(page: str, look_up: LookUp) -> str:
     """Replace the measured cells of each table of cases."""
 
     def fill(table: re.Match[str]) -> str:
-        header = split_row(table["header"])
-        rows = (dict(zip(header, split_row(line), strict=True)) for line in table["rows"].splitlines())
-        lines = (f"| {' | '.join(_format_cell(row, heading, look_up) for heading in header)} |\n" for row in rows)
+        rows = _split_rows(table)
+        lines = (f"| {' | '.join(_format_cell(row, heading, look_up) for heading in row)} |\n" for row in rows)
         return f"{table['header']}\n{table['rule']}\n{''.join(lines)}"
 
     return _CASE_TABLE.sub(fill, page)
+
+
+def _split_rows(table: re.Match[str]) -> list[dict[str, str]]:
+    header = split_row(table["header"])
+    return [dict(zip(header, split_row(line), strict=True)) for line in table["rows"].splitlines()]
 
 
 def _format_cell(row: Mapping[str, str], heading: str, look_up: LookUp) -> str:

@@ -1,13 +1,14 @@
 """Filling the performance page and drawing its chart."""
 
 import importlib.util
+import re
 from xml.etree import ElementTree
 
 import msgspec
 import pytest
 
 from bench.comparison.cases import all_cases
-from bench.report import chart, page
+from bench.report import chart, page, summary
 from bench.report.command_line import PAGE, read_results
 from bench.report.figures import Result, Side
 
@@ -46,6 +47,43 @@ def test_page_names_only_benchmarks_that_exist():
     assert {bar.case for bar in chart.BARS} <= cases <= {case.name for case in all_cases()}
     commands = [command.split() for command in page.list_commands(PAGE.read_text())]
     assert commands and all(words[:2] == ["python", "-m"] and importlib.util.find_spec(words[2]) for words in commands)
+
+
+def test_summary_of_the_page_agrees_with_its_tables() -> None:
+    text = PAGE.read_text()
+    [commit] = re.findall(r"^These results were measured at commit `(\w+)`", text, re.MULTILINE)
+    assert summary.fill(text, commit + "+" * ("with uncommitted changes" in text)) == text
+
+
+def test_summary_links_to_the_section_of_each_case() -> None:
+    sections = {section.partition("\n")[0]: section for section in PAGE.read_text().split("\n## ")}
+    assert all(each.case in page.read_rows(sections[each.section]) for each in summary.HEADLINES)
+
+
+def test_summary_follows_a_new_run() -> None:
+    def measure(case: str) -> Result:
+        ours, theirs = (Side(per_second=value, memory_mib=value, bytes_per_connection=value) for value in (100, 400))
+        return Result(case=case, ours=ours, theirs=theirs)
+
+    text = summary.fill(page.fill_tables(PAGE.read_text(), measure), "0123456789abcdef+")
+    assert re.findall(r"^\d+\. \*\*(.+?):", text, re.MULTILINE) == ["Slower"] * 8 + ["Less memory"] * 2
+    assert "at 0.25 times nats-server's rate: " in text
+    assert "at commit `01234567`, with uncommitted changes." in text
+
+
+@pytest.mark.parametrize(
+    ("one", "three", "verdict"),
+    [("1,200", "1.01‡", "Faster"), ("0.99", "0.50", "Slower"), ("2.00", "0.50", "Mixed"), ("1.00", "1.00", "Equal")],
+)
+def test_verdict_follows_all_ratios(one: str, three: str, verdict: str) -> None:
+    headline = summary.Headline("get-R", "Core NATS", "{R1} and {R3}.", ("R1", "R3"))
+    words = headline.format({"R1": f"{one} (9.00)", "R3": f"{three} (0.10)"})
+    assert words == f"**{verdict}:** {one} and {three}. ([Core NATS](#core-nats), `get-R`)"
+
+
+def test_summary_needs_both_servers() -> None:
+    with pytest.raises(LookupError, match="both servers"):
+        summary.HEADLINES[0].format({"Ratio": "-"})
 
 
 def test_chart_counts_more_memory_as_a_loss():
