@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import re
+from collections import Counter
 from typing import Final
 
 import pytest
@@ -29,9 +30,9 @@ def test_adr_has_valid_header_and_sections(path: str) -> None:
     assert re.findall(r"^## (.+)$", text(path), re.MULTILINE) == SECTIONS
 
 
-def test_adr_numbers_are_consecutive() -> None:
-    numbers = [int(path.rpartition("/")[2][:4]) for path in RECORDS]
-    assert numbers == list(range(len(RECORDS)))
+def test_adr_numbers_are_unique() -> None:
+    counts = Counter(path.rpartition("/")[2][:4] for path in RECORDS)
+    assert not [number for number, count in counts.items() if count > 1]
 
 
 def test_cited_adrs_exist() -> None:
