@@ -1,4 +1,4 @@
-"""Check the numbering, header and sections of the architecture decision records."""
+"""Check the numbering, header, sections and index of the architecture decision records."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import pytest
 
 from tests.tidy.repository import files, paths, text
 
-RECORDS: Final = paths("docs/adr", suffix=".md")
+INDEX: Final = "docs/adr/README.md"
+TEMPLATE: Final = "docs/adr/0000-template.md"
+RECORDS: Final = [path for path in paths("docs/adr", suffix=".md") if path != INDEX]
 HEADER: Final = re.compile(
     r"# (?P<number>\d{4}|NNNN): \S.*\n\nStatus: (?P<status>.+)\nDate: (?P<date>\d{4}-\d\d-\d\d)\n\n", re.ASCII
 )
@@ -33,6 +35,18 @@ def test_adr_has_valid_header_and_sections(path: str) -> None:
 def test_adr_numbers_are_unique() -> None:
     counts = Counter(path.rpartition("/")[2][:4] for path in RECORDS)
     assert not [number for number, count in counts.items() if count > 1]
+
+
+def test_retired_adr_numbers_are_not_reused() -> None:
+    retired = set(re.findall(r"^\| (\d{4}) \|", text(INDEX), re.MULTILINE))
+    assert retired
+    assert not retired & {path.rpartition("/")[2][:4] for path in RECORDS}
+
+
+def test_index_lists_every_adr_once() -> None:
+    listed = re.findall(r"^- \[(\d{4})\]\((\S+)\): \S", text(INDEX), re.MULTILINE)
+    names = [path.rpartition("/")[2] for path in RECORDS if path != TEMPLATE]
+    assert sorted(listed) == [(name[:4], name) for name in names]
 
 
 def test_cited_adrs_exist() -> None:
