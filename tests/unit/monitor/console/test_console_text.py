@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.monitor.console import units
+from services.monitor.console.endpoints import render_shell
 from services.monitor.console.login.payloads import to_bytes, to_editable
 from services.monitor.console.pages.runbook import _read_entries, parse_entry
 from services.monitor.problems.kinds import KINDS
@@ -44,3 +45,12 @@ def test_ambiguous_or_invalid_number_is_refused(text):
 def test_each_kind_of_problem_has_a_runbook_page():
     for kind in KINDS:
         assert parse_entry(_read_entries()[kind]), kind
+
+
+def test_page_is_self_contained_and_sets_csp():
+    page = render_shell()
+    text = page.body.decode().replace("http://www.w3.org/2000/svg", "")
+    assert "http://" not in text
+    assert "https://" not in text
+    assert "/*style*/" not in text
+    assert "default-src 'none'" in page.headers["Content-Security-Policy"]
