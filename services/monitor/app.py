@@ -13,7 +13,6 @@ import uvicorn
 
 from services.monitor.cluster.endpoints import ClusterEndpoints
 from services.monitor.control import serve_control
-from services.monitor.dashboard.endpoints import Dashboard
 from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.on_demand import OnDemand
@@ -95,7 +94,6 @@ def _build_site(plan: RolePlan, servers: ServerQueryClient, console: OnDemand, l
     log.on_internal_error = metrics.count_internal_error
     site.add_route("/metrics", metrics.serve)
     console.add_routes(site)
-    site.add_route("/ui/data", Dashboard(servers).serve_data)
     explain = ExplainEndpoints(servers)
     site.add_route("/why/permission", explain.permission)
     site.add_route("/why/delivery", explain.delivery)

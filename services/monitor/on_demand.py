@@ -22,6 +22,7 @@ from services.shared.telemetry.log import Logger
 if TYPE_CHECKING:
     from services.monitor.console.access.gate import Gate
     from services.monitor.console.endpoints import Console
+    from services.monitor.console.summary import Summary
     from services.monitor.problems.watcher import ProblemWatcher
 
 _CONSOLE_ENDPOINTS: Final = ("page", "link", "login", "logout", "request")
@@ -43,6 +44,7 @@ class OnDemand:
 
     def add_routes(self, site: Site) -> None:
         site.add_route("/problems", lambda request: self._watcher.serve(request))
+        site.add_route("/ui/data", lambda request: self._summary.serve(request))
         site.add_route("/ui", partial(self._serve_console, endpoint=""), is_open=True)
         site.add_route("/ui/", _redirect_to_console, is_open=True)
         for endpoint in _CONSOLE_ENDPOINTS:
@@ -72,6 +74,12 @@ class OnDemand:
         from services.monitor.problems.watcher import ProblemWatcher
 
         return ProblemWatcher(self._servers, self._history)
+
+    @cached_property
+    def _summary(self) -> Summary:
+        from services.monitor.console.summary import Summary
+
+        return Summary(self._servers, self._watcher)
 
     @cached_property
     def _console(self) -> Console:

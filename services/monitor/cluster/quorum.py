@@ -50,6 +50,11 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
         return [replica.server for replica in self.replicas if not replica.problem]
 
     @property
+    def problems(self) -> list[str]:
+        """What is wrong with each of the other replicas."""
+        return [f"{replica.server}: {replica.problem}" for replica in self.replicas if replica.problem]
+
+    @property
     def is_degraded(self) -> bool:
         """Whether a replica is unhealthy or missing."""
         return len(self.healthy) < max(len(self.replicas), self.configured_replicas)
@@ -65,7 +70,7 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
         counts = (
             f"{len(self.healthy)} of {len(self.replicas)} replicas are healthy, a quorum needs {self.quorum_needed}"
         )
-        notes = [f"{replica.server}: {replica.problem}" for replica in self.replicas if replica.problem]
+        notes = self.problems
         reachable = sum(replica.problem != UNREACHABLE for replica in self.replicas)
         if not self.leader and self.quorum_needed <= reachable < len(self.replicas):
             notes.append(

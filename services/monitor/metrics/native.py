@@ -51,23 +51,21 @@ def collect_metrics(
     `internal_errors` has the counts, by role, that the router does not report.
     """
     metrics = [family for collector in COLLECTORS for family in collector(views)]
-    # Separately started roles report their own processes.
-    by_role: dict[str, RoleUsage | Process] = {}
     router = jetstream = None
     if views.get("nodez"):
         router = msgspec.convert(views["nodez"], RouterReport)
         metrics += collect_router_metrics(router)
         internal_errors = {**router.internal_errors, **internal_errors}
-        by_role |= {process.role: process for process in router.processes}
     if views.get("groupz"):
         jetstream = msgspec.convert(views["groupz"], JetStreamReport)
         metrics += collect_replication_metrics(jetstream)
-        by_role |= {jetstream.process.role: jetstream.process} if jetstream.process else {}
     durables = [
         sample.labels for family in metrics if family.name == "natsfleet_consumer_paused" for sample in family.samples
     ]
-    metrics += collect_problem_metrics(NodeReports(views["varz"]["server_name"], router, jetstream), durables=durables)
-    metrics += _collect_processes(list((by_role | {process.role: process for process in processes}).values()))
+    node = NodeReports(views["varz"]["server_name"], router, jetstream)
+    metrics += collect_problem_metrics(node, durables=durables)
+    usages: list[RoleUsage | Process] = [*node.processes, *processes]
+    metrics += _collect_processes(list({usage.role: usage for usage in usages}.values()))
     help_text = "Unexpected exceptions that ended a connection, a request or the handling of a record."
     errors: list[Row] = [({"role": role.removesuffix("_node")}, count) for role, count in internal_errors.items()]
     metrics.append(build_metric("counter", "natsfleet_internal_errors_total", help_text, errors))

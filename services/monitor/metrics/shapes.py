@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from services.monitor.cluster.sources import STREAM_SOURCES
 from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s, parse_uptime_s
-from services.monitor.system.reports import JETSTREAM_REPORT, ROUTER_REPORT
 from services.monitor.system.shapes import (
     Shape,
     all_of,
     bounded,
     flag,
+    instance_of,
     list_of,
     map_of,
     number,
@@ -22,6 +21,8 @@ from services.monitor.system.shapes import (
     record,
     text,
 )
+from services.shared.system.reports import JetStreamReport, RouterReport
+from services.shared.system.sources import Source
 
 _TIME: Final = parsed_by(parse_timestamp_s)
 _UPTIME: Final = parsed_by(parse_uptime_s)
@@ -86,7 +87,7 @@ _CONSUMER: Final = record(
     cluster=_CLUSTER,
     paused=flag,
 )
-_SOURCE: Final = record(numbers("lag", "active"), external=record({}, deliver=text))
+_SOURCE: Final = all_of(instance_of(Source), record(numbers("lag", "active"), external=record({}, deliver=text)))
 _STREAM: Final = record(
     {
         **dict.fromkeys(("name", "created"), text),
@@ -102,7 +103,7 @@ _STREAM: Final = record(
 )
 _JETSTREAM_ACCOUNT: Final = record(
     {"name": text, "id": text, **numbers("memory", "storage", "reserved_memory", "reserved_storage")},
-    stream_detail=list_of(all_of(_STREAM, STREAM_SOURCES)),
+    stream_detail=list_of(_STREAM),
 )
 _JSZ: Final = record(
     {
@@ -145,8 +146,8 @@ VIEW_SHAPES: Final[Mapping[str, Shape]] = {
     ),
     "leafz": record({"leafnodes": number, "leafs": list_of(_LEAFNODE)}),
     "jsz": _JSZ,
-    "nodez": or_empty(ROUTER_REPORT),
-    "groupz": or_empty(JETSTREAM_REPORT),
+    "nodez": or_empty(instance_of(RouterReport)),
+    "groupz": or_empty(instance_of(JetStreamReport)),
 }
 
 _LIMITS: Final = record({}, **numbers("subs", "data", "payload", "imports", "exports", "wildcards", "conn", "leaf"))

@@ -10,10 +10,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
+import msgspec
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.cluster.sources import parse_sources
 from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
+from services.monitor.system.views import Origins
 
 View = Mapping[str, Any]
 LabelledView = tuple[dict[str, str], View]
@@ -136,7 +137,7 @@ def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     sources = [
         ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams
-        for source in parse_sources(stream)
+        for source in msgspec.convert(stream, Origins).list_origins()
     ]
     connected = [(labels, not source.problem) for labels, source in sources]
     yield build_metric(

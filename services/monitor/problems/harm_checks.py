@@ -9,7 +9,7 @@ from services.monitor.cluster.stall import explain_stall
 from services.monitor.formatting import format_bytes, format_duration
 from services.monitor.problems.causes import RULES, Rule
 from services.monitor.problems.kinds import Problem, build_problem
-from services.shared.system.reports import Harm, JetStreamReport, LimitUse, RouterReport, StreamName
+from services.shared.system.reports import Harm, JetStreamReport, LimitUse, Process, RouterReport, StreamName
 
 _RULES: Final[Mapping[str, Rule]] = {str(cause): rule for cause, rule in RULES.items()}
 _CONCERNS: Final = {
@@ -27,6 +27,12 @@ class NodeReports(NamedTuple):
     name: str
     router: RouterReport | None
     jetstream: JetStreamReport | None
+
+    @property
+    def processes(self) -> list[Process]:
+        """One for each role. A jetstream_node that was started separately reports its own."""
+        own = [self.jetstream.process] if self.jetstream and self.jetstream.process else []
+        return list({each.role: each for each in [*(self.router.processes if self.router else ()), *own]}.values())
 
     @property
     def harms(self) -> list[Harm]:

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from services.monitor.cluster.quorum import GroupQuorum
-from services.monitor.system.client import ServerRef
+from services.monitor.system.client import ServerRef, ServerReply
 from services.monitor.system.views import Leafnode, Statistics
 from services.shared.system.reports import JetStreamReport, RouterReport
 
@@ -28,8 +28,10 @@ class Observation(Struct, frozen=True, kw_only=True):
     """The servers' reports. Times are Unix seconds."""
 
     now_s: float
+    known: list[Server | ServerReply] = []
+    """Each server that was asked, or its error. Several may have the same name."""
     servers: dict[str, Server] = {}
-    """By name, the local one first."""
+    """Those that have responded, by name, the local one first."""
     silent: list[str] = []
     """The known servers that have not responded."""
     late: list[str] = []

@@ -14,7 +14,7 @@ from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from services.monitor.problems.checks import FORECAST_BASIS_S
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.problems.replies import SharedRequests
-from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.monitor.system.client import UNAVAILABLE, ServerQueryClient, ServerRef, ServerReply
 from services.monitor.system.history import History
 from services.monitor.system.views import Leafz, Statistics
 from services.shared.system.reports import JetStreamReport, RouterReport
@@ -44,11 +44,13 @@ class Observer:
         self._late: set[str] = set()
 
     async def observe(self) -> Observation:
-        listed = await self._ask(self._local, "SERVERZ", {}, _KnownServers) or _KnownServers()
-        known = [self._local, *sorted(listed.servers, key=lambda ref: (ref.name, ref.id))][:SERVERS_MAX]
+        listed = await self._ask(self._local, "SERVERZ", {}, _KnownServers)
+        others = listed.servers if isinstance(listed, _KnownServers) else []
+        known = [self._local, *sorted(others, key=lambda ref: (ref.name, ref.id))][:SERVERS_MAX]
         describing = {ref: asyncio.create_task(self._describe(ref)) for ref in known}
         reports = await self._inspect_jetstream(known, describing[self._local])
-        servers = {server.ref.name: server for server in await asyncio.gather(*describing.values()) if server}
+        described = await asyncio.gather(*describing.values())
+        servers = {each.ref.name: each for each in described if isinstance(each, Server)}
         self._until_s = self._end_s
         routers = [each.router for each in servers.values() if each.router]
         has_edges = any(router.departed_leafnodes or router.expected_leafnodes for router in routers)
@@ -57,6 +59,7 @@ class Observer:
         return Observation(
             now_s=time.time(),
             local_name=self._local.name,
+            known=described,
             servers=servers,
             # A server that was killed and restarted is still known under its old ID.
             silent=[ref.name for ref in known if ref.name not in servers],
@@ -70,30 +73,36 @@ class Observer:
 
     async def _ask(
         self, server: ServerRef, request_name: str, options: Mapping[str, object], kind: type[T]
-    ) -> T | None:
+    ) -> T | ServerReply:
         try:
             return await self._requests.ask(server, request_name, options, kind, until_s=self._until_s)
         except TimeoutError:
             self._late.add(server.name)
-            return None
+            return ServerReply(server=server, error="no response in time", code=UNAVAILABLE)
 
     async def _ask_each(
         self, servers: Iterable[ServerRef], request_name: str, options: Mapping[str, object], kind: type[T]
     ) -> list[T]:
         replies = await asyncio.gather(*(self._ask(server, request_name, options, kind) for server in servers))
-        return [reply for reply in replies if reply is not None]
+        return [reply for reply in replies if not isinstance(reply, ServerReply)]
 
-    async def _describe(self, ref: ServerRef) -> Server | None:
+    async def _describe(self, ref: ServerRef) -> Server | ServerReply:
         statistics, router = await asyncio.gather(
             self._ask(ref, "STATSZ", {}, Statistics), self._ask(ref, "NODEZ", {}, RouterReport)
         )
-        return Server(ref, statistics, router) if statistics else None
+        if isinstance(statistics, ServerReply):
+            return statistics
+        return Server(ref, statistics, router if isinstance(router, RouterReport) else None)
 
     async def _inspect_jetstream(
-        self, known: Sequence[ServerRef], describing: asyncio.Task[Server | None]
+        self, known: Sequence[ServerRef], describing: asyncio.Task[Server | ServerReply]
     ) -> list[JetStreamReport]:
         """Ask the nodes of this cluster at once, since any of them may hang or lack JetStream, and then their peers."""
-        routes = {route.name for route in local.statistics.routes} if (local := await describing) else set()
+        routes = (
+            {route.name for route in local.statistics.routes}
+            if isinstance(local := await describing, Server)
+            else set()
+        )
         cluster, options = [ref for ref in known if ref == self._local or ref.name in routes], _ask_for([], True)
         reports = await self._ask_each(cluster, "GROUPZ", options, JetStreamReport)
         peers = [ServerRef(server_id, name) for report in reports[:1] for name, server_id in report.reachable.items()]

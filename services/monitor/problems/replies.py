@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.reports import fetch
+from services.monitor.system.client import ServerQueryClient, ServerRef, ServerReply
+from services.monitor.system.reports import fetch_or_error
 
 T = TypeVar("T")
 
@@ -44,27 +44,26 @@ class SharedRequests:
 
     async def ask(
         self, server: ServerRef, request_name: str, options: Mapping[str, object], kind: type[T], *, until_s: float
-    ) -> T | None:
-        """Return the reply, or None if the server has failed to give one. At the monotonic time `until_s`, return the
-        previous outcome, or raise TimeoutError if there is none."""
+    ) -> T | ServerReply:
+        """Return the response, or a reply with an error. At the monotonic time `until_s`, return the previous outcome,
+        or raise TimeoutError if there is none."""
         key = _Key(server, request_name, msgspec.json.encode(options))
         if (task := self._running.get(key)) is None:
             task = self._running[key] = asyncio.create_task(self._fetch(key, options, kind))
         previous, wait_s = self._outcomes.get(key), max(until_s - time.monotonic(), 0)
-        await asyncio.wait(
-            [task], timeout=min(wait_s, SILENT_PATIENCE_S) if previous and not previous.reply else wait_s
-        )
+        has_failed = previous is not None and isinstance(previous.reply, ServerReply)
+        await asyncio.wait([task], timeout=min(wait_s, SILENT_PATIENCE_S) if has_failed else wait_s)
         if task.done():
             reply = task.result()
         elif previous is not None:
             reply = previous.reply
         else:
             raise TimeoutError
-        return reply if isinstance(reply, kind) else None
+        return cast("T | ServerReply", reply)
 
     async def _fetch(self, key: _Key, options: Mapping[str, object], kind: type[T]) -> object:
         try:
-            reply = await fetch(self._servers, key.server, key.request_name, options, kind)
+            reply = await fetch_or_error(self._servers, key.server, key.request_name, options, kind)
             self._outcomes[key] = _Outcome(reply, time.monotonic())
             return reply
         finally:

@@ -40,6 +40,7 @@ NOT_FOUND: Final = 404
 BAD_GATEWAY: Final = 502
 UNAVAILABLE: Final = 503
 ERROR_STATUSES: Final = range(400, 600)
+WRONG_SHAPE: Final = "malformed reply: a field is missing or has an invalid value"
 
 _SERVERS: Final = or_empty(record({}, servers=list_of(record({"id": text, "name": text}))))
 
@@ -203,10 +204,9 @@ def parse_reply(payload: bytes, target: ServerRef, shape: Shape | None) -> Serve
             return reply
         if shape(data := reply.data):
             return replace(reply, checked=data)
-        problem = "a field is missing or has an invalid value"
+        return ServerReply(server=target, error=WRONG_SHAPE, code=BAD_GATEWAY)
     except InvalidJsonError as error:
-        problem = str(error)
-    return ServerReply(server=target, error=f"malformed reply: {problem}", code=BAD_GATEWAY)
+        return ServerReply(server=target, error=f"malformed reply: {error}", code=BAD_GATEWAY)
 
 
 def _unwrap(message: Mapping[str, bytes], target: ServerRef) -> ServerReply:

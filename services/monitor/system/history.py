@@ -88,8 +88,7 @@ class History:
 
 
 def _to_sample(statistics: Statistics, now_s: float) -> Sample:
-    received = statistics.received_from_clients or statistics.received
-    sent = statistics.sent_to_clients or statistics.sent
+    received, sent = statistics.client_received, statistics.client_sent
     stored = statistics.jetstream.stats.storage if statistics.jetstream else 0
     traffic = received.msgs, sent.msgs, received.bytes, sent.bytes
     values = *traffic, statistics.connections, statistics.cpu, statistics.mem, stored

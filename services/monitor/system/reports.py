@@ -4,27 +4,35 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import msgspec
 
-from services.monitor.system.client import ServerQueryClient, ServerRef
-from services.monitor.system.shapes import instance_of
+from services.monitor.system.client import BAD_GATEWAY, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
+from services.monitor.system.shapes import bounded
 from services.monitor.system.views import Statistics
 from services.shared.system.reports import JetStreamReport, RouterReport
 
 T = TypeVar("T")
 
-ROUTER_REPORT: Final = instance_of(RouterReport)
-JETSTREAM_REPORT: Final = instance_of(JetStreamReport)
+
+async def fetch_or_error(
+    servers: ServerQueryClient, server: ServerRef, request_name: str, options: Mapping[str, object], kind: type[T]
+) -> T | ServerReply:
+    """Return a server's response, or a reply with an error if it sends none that is a `kind`."""
+    reply = await servers.query_one(request_name, options, server, bounded)
+    try:
+        return reply if reply.error else msgspec.convert(reply.data, kind)
+    except msgspec.ValidationError:
+        return ServerReply(server=server, error=WRONG_SHAPE, code=BAD_GATEWAY)
 
 
 async def fetch(
     servers: ServerQueryClient, server: ServerRef, request_name: str, options: Mapping[str, object], kind: type[T]
 ) -> T | None:
     """Return a server's response, or None if it sends none that is a `kind`."""
-    response = await servers.query_one(request_name, options, server, instance_of(kind))
-    return None if response.error else msgspec.convert(response.data, kind)
+    response = await fetch_or_error(servers, server, request_name, options, kind)
+    return None if isinstance(response, ServerReply) else response
 
 
 async def fetch_each(

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import Struct
 
 from services.shared.system.reports import Rates
+from services.shared.system.sources import Source
+from services.shared.wire.jetstream_values import SequencePair
 
 
 class Volume(Struct, frozen=True):
     msgs: int = 0
     bytes: int = 0
+
+    def __add__(self, other: Volume) -> Volume:
+        return Volume(self.msgs + other.msgs, self.bytes + other.bytes)
 
 
 class Link(Struct, frozen=True):
@@ -30,17 +37,71 @@ class StorageLimits(Struct, frozen=True):
     max_storage: int = 0
 
 
+class Cluster(Struct, frozen=True):
+    name: str = ""
+    leader: str | None = None
+
+
+class Varz(Struct, frozen=True):
+    cluster: Cluster | None = None
+
+
+class Healthz(Struct, frozen=True):
+    status: str = "unknown"
+    error: str = ""
+
+
+class Origins(Struct, frozen=True, kw_only=True):
+    """The mirror or the sources of a stream in `JSZ`."""
+
+    sources: list[Source] = []
+    mirror: Source | None = None
+
+    def list_origins(self) -> list[Source]:
+        """Return one entry per origin stream. Of an origin with several filters, return the least healthy entry."""
+        ranked = sorted(filter(None, [self.mirror, *self.sources]), key=lambda source: (source.problem, source.lag))
+        return list({(source.name, source.external): source for source in ranked}.values())
+
+
+class HostedConsumer(Struct, frozen=True):
+    name: str
+    num_pending: int
+    num_ack_pending: int
+    num_redelivered: int
+    delivered: SequencePair
+
+
+class HostedState(Struct, frozen=True):
+    messages: int
+    bytes: int
+    last_seq: int
+    consumer_count: int
+
+
+class HostedStream(Origins, frozen=True):
+    """A server's replica of a stream in `JSZ`."""
+
+    name: str
+    state: HostedState
+    cluster: Cluster | None = None
+    consumer_detail: list[HostedConsumer] | None = None
+
+
 class AccountUsage(Struct, frozen=True):
     """What an account stores on one server. The reserved sizes are its limits."""
 
     id: str
+    name: str = ""
     memory: int = 0
     storage: int = 0
     reserved_memory: int = 0
     reserved_storage: int = 0
+    stream_detail: list[HostedStream] | None = None
 
 
 class Jsz(Struct, frozen=True):
+    disabled: bool = False
+    consumers: int = 0
     config: StorageLimits = StorageLimits()
     memory: int = 0
     storage: int = 0
@@ -57,7 +118,8 @@ class Statistics(Struct, frozen=True):
 
     start: str = ""
     mem: int = 0
-    cpu: float = 0
+    cpu: int | float = 0
+    cores: int = 0
     connections: int = 0
     subscriptions: int = 0
     slow_consumers: int = 0
@@ -68,6 +130,23 @@ class Statistics(Struct, frozen=True):
     routes: list[Link] = []
     gateways: list[Link] = []
     jetstream: JetStreamUsage | None = None
+
+    @property
+    def client_sent(self) -> Volume:
+        """A server that does not count its clients separately gives the total."""
+        return self.sent_to_clients or self.sent
+
+    @property
+    def client_received(self) -> Volume:
+        return self.received_from_clients or self.received
+
+    def sum_routes(self) -> list[Link]:
+        """Return one link per remote server, with the traffic of all routes to it."""
+        sums: dict[str, Link] = {}
+        for route in self.routes:
+            earlier = sums.get(route.name, Link())
+            sums[route.name] = Link(route.name, earlier.sent + route.sent, earlier.received + route.received)
+        return list(sums.values())
 
 
 class RateLimit(Struct, frozen=True):
@@ -166,3 +245,11 @@ class AccountStatistics(Struct, frozen=True):
 
 class Accstatz(Struct, frozen=True):
     account_statz: list[AccountStatistics] | None = None
+
+
+def group_by_account(pages: Iterable[Accstatz]) -> dict[str, list[AccountStatistics]]:
+    """Return the rows that several servers have for each account, by its ID."""
+    accounts: dict[str, list[AccountStatistics]] = {}
+    for row in (row for page in pages for row in page.account_statz or ()):
+        accounts.setdefault(row.acc, []).append(row)
+    return accounts

@@ -12,7 +12,7 @@ from services.monitor.console.pages.streams import stream_table
 from services.monitor.console.pages.subjects import lookup_form
 from services.monitor.formatting import format_count
 from services.monitor.system.client import ACCOUNT_STATISTICS
-from services.monitor.system.views import Accstatz
+from services.monitor.system.views import AccountStatistics, Accstatz, group_by_account
 
 _COUNTS: Final = (
     Column("Connections", "connections", True),
@@ -33,23 +33,19 @@ class _Account(NamedTuple):
     counts: list[int]
 
 
+def _list_counts(row: AccountStatistics) -> list[int]:
+    traffic, wait_s = (row.received.msgs, row.sent.msgs), math.ceil(row.rate_wait_ns / 1e9)
+    return [row.conns, row.leafnodes, row.num_subscriptions, *traffic, row.slow_consumers, wait_s]
+
+
 async def _sum_accounts(context: Context, only: str = "") -> list[_Account]:
     options = {"include_unused": True, "accounts": [only] if only else []}
-    sums: dict[str, _Account] = {}
-    for page in (await context.ask(ACCOUNT_STATISTICS, options, Accstatz)).values():
-        for row in page.account_statz or ():
-            counts = sums.setdefault(row.acc, _Account(row.acc, row.name or row.acc, [0] * len(_COUNTS))).counts
-            values = (
-                row.conns,
-                row.leafnodes,
-                row.num_subscriptions,
-                row.received.msgs,
-                row.sent.msgs,
-                row.slow_consumers,
-                math.ceil(row.rate_wait_ns / 1e9),
-            )
-            counts[:] = map(sum, zip(counts, values, strict=True))
-    return [each for each in sums.values() if only in ("", each.id)]
+    pages = await context.ask(ACCOUNT_STATISTICS, options, Accstatz)
+    return [
+        _Account(key, rows[0].name or key, [sum(column) for column in zip(*map(_list_counts, rows), strict=True)])
+        for key, rows in group_by_account(pages.values()).items()
+        if only in ("", key)
+    ]
 
 
 async def accounts(context: Context) -> Page:

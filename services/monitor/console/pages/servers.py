@@ -24,6 +24,7 @@ from services.monitor.console.pages.layout import (
 from services.monitor.console.pages.streams import replica_table
 from services.monitor.console.pages.topology import build_topology, server_tone
 from services.monitor.formatting import format_bytes, format_count
+from services.monitor.problems.harm_checks import NodeReports
 from services.monitor.problems.observation import Server
 from services.monitor.system.views import Leafz, Statistics
 from services.shared.system.reports import JetStreamReport, Process
@@ -127,12 +128,9 @@ async def server(context: Context) -> Page:
 
 
 def _tables(found: Server, report: JetStreamReport | None) -> list[Section]:
-    routes: dict[str, list[int]] = {}
-    for route in found.statistics.routes:
-        sent, received = routes.get(route.name, [0, 0])
-        routes[route.name] = [sent + route.sent.msgs, received + route.received.msgs]
     peers: list[list[Value]] = [
-        [server_cell(name), *map(format_count, counts)] for name, counts in sorted(routes.items())
+        [server_cell(peer.name), format_count(peer.sent.msgs), format_count(peer.received.msgs)]
+        for peer in sorted(found.statistics.sum_routes(), key=lambda peer: peer.name)
     ]
     roles = [
         [
@@ -165,11 +163,7 @@ def _report(context: Context, name: str) -> JetStreamReport | None:
 
 
 def _roles(found: Server, report: JetStreamReport | None) -> Sequence[Process]:
-    processes = [
-        *(found.router.processes if found.router else ()),
-        *([report.process] if report and report.process else ()),
-    ]
-    return list({process.role: process for process in processes}.values())
+    return NodeReports(found.ref.name, found.router, report).processes
 
 
 def _version(found: Server) -> str:

@@ -9,8 +9,10 @@ from typing import Any
 
 from starlette.requests import Request
 
-from services.monitor.dashboard.endpoints import Dashboard
+from services.monitor.console.summary import Summary
+from services.monitor.problems.watcher import ProblemWatcher
 from services.monitor.system.client import ServerQueryClient
+from services.monitor.system.history import History
 from services.monitor.system.link import LinkTimeoutError, ReplyHandler
 from services.shared.process.role_plan import Identity
 
@@ -60,7 +62,7 @@ def build_link(*, names: tuple[str, ...] = ("n1", "n2", "n3"), **replies: dict[s
 def summarize(link: FakeLink, *, requests: int = 1) -> dict[str, Any]:
     async def serve() -> bytes:
         servers = ServerQueryClient(link, Identity(server_id="A", server_name="n1", xkey=""))
-        handler = Dashboard(servers).serve_data
+        handler = Summary(servers, ProblemWatcher(servers, History())).serve
         return (await asyncio.gather(*(handler(Request({"type": "http"})) for _ in range(requests))))[-1].body
 
     return json.loads(asyncio.run(serve()))

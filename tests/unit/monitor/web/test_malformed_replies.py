@@ -15,7 +15,6 @@ import msgspec
 import pytest
 
 from services.monitor.cluster.endpoints import ClusterEndpoints
-from services.monitor.dashboard.endpoints import Dashboard
 from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.on_demand import OnDemand
@@ -119,7 +118,6 @@ def get(page: str, link: FakeLink) -> httpx.Response:
     servers = ServerQueryClient(link, identity := Identity(server_id="N1", server_name="n1", xkey=""))
     site, cluster = Site(servers, configured_base_path=""), ClusterEndpoints(servers)
     site.add_route("/metrics", MetricsEndpoint(servers, requests={}, processes=tuple).serve)
-    site.add_route("/ui/data", Dashboard(servers).serve_data)
     plan = RolePlan(role="monitor", options=Options(), identity=identity, sockets={}, node_pid=1, started_ns=0)
     OnDemand(plan, servers, History(), Logger(print)).add_routes(site)
     site.add_route("/why/delivery", ExplainEndpoints(servers).delivery)
