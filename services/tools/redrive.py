@@ -5,18 +5,27 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+from typing import TypedDict
 
 from services.jetstream_node.consumers.dead_letters import CAUSES
 from services.shared.client.client import connect
+from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import Selection
-from services.shared.client.redrive.run import Outcome, Redrive
+from services.shared.client.redrive.run import Redrive
 from services.shared.client.redrive.sender import Sender
 from services.shared.client.settings import add_connection_options, resolve_settings
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
 from services.shared.wire.jetstream_values import is_valid_name
 from services.tools.command import progress, run_command
+
+
+class Outcome(TypedDict):
+    """The output of `--json`: the sequences of the letters that were sent, and why each of the others was not."""
+
+    sent: list[int]
+    skipped: dict[int, str]
 
 
 def main(arguments: list[str]) -> int:
@@ -65,4 +74,10 @@ async def _run(options: argparse.Namespace) -> Outcome:
         api = JetStream(client, side="server")
         sender = Sender(api, source=options.stream, to_subject=options.to_subject, report=progress)
         redrive = Redrive(api, sender, stream=await api.stream(options.stream), selection=selection, report=progress)
-        return await redrive.run(dry_run=options.dry_run, keep=options.keep)
+        sent, skipped, error = await redrive.run(dry_run=options.dry_run, keep=options.keep)
+    if error is not None:
+        raise error
+    outcome = Outcome(sent=sent, skipped={each.seq: each.reason for each in skipped})
+    if skipped:
+        raise CommandError(f"{len(skipped)} message(s) cannot be sent and stay in {options.stream}", result=outcome)
+    return outcome

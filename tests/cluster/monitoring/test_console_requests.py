@@ -76,6 +76,26 @@ async def test_keys_are_listed_past_deleted_ones_and_in_a_mirror(console, js):
     )
 
 
+async def test_redrive_counts_what_it_has_sent_and_skipped(console, js):
+    await js.create_stream("DEAD")
+    await js.create_stream("JOBS")
+    await js.create_consumer("JOBS", "C", metadata={"natsfleet.dead_letter.stream": "DEAD"})
+    for subject in ("JOBS.a", "JOBS.b", "JOBS.a"):
+        await js.publish(subject)
+        await js.pull("JOBS", "C")
+        await js.ack(await js.next_delivery(), b"+TERM")
+    await js.wait_for_messages("DEAD", 3)
+    await js.api("STREAM.UPDATE.JOBS", name="JOBS", subjects=["JOBS.a"])
+    refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
+    assert refusal.startswith(
+        "7 message(s) are back in their origin streams. 1 could not be sent and stay. skipped 2 ("
+    )
+    assert "JOBS does not listen on" in await console.refusal("redrive", stream="DEAD", seq=2, confirmed=True)
+    await js.api("STREAM.UPDATE.DEAD", name="DEAD", subjects=["DEAD.>"], deny_delete=True)
+    refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
+    assert refusal.startswith("after 5 message(s) were sent back: DEAD does not allow deletes")
+
+
 async def test_publish_reports_what_the_stream_answered(console, js, fleet):
     await js.create_stream("FULL", max_msgs=1, discard="new")
     await js.create_stream("QUIET", no_ack=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -11,34 +11,22 @@ from services.monitor.console.login.streams import count_messages
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import Selection, get_message
-from services.shared.client.redrive.run import Redrive
+from services.shared.client.redrive.run import Redrive, Result
 from services.shared.client.redrive.sender import Sender
 
 STEP_SEQUENCES: Final = 200
 """One request covers this many, so that it ends before a proxy's timeout."""
 
 
-class _Result(NamedTuple):
-    """`skipped` says for each letter why it stays."""
-
-    sent: int
-    skipped: list[str]
-
-
-async def _redrive(api: JetStream, stream: str, selection: Selection, sent_before: int = 0) -> _Result:
-    notes, info = list[str](), await api.stream(check_name(stream))
-    sender = Sender(api, source=stream, to_subject=None, report=notes.append)
+async def _redrive(api: JetStream, stream: str, selection: Selection, sent_before: int = 0) -> Result:
+    info = await api.stream(check_name(stream))
     await _check_may_delete(api, stream)
-    try:
-        await Redrive(api, sender, stream=info, selection=selection, report=notes.append).run(dry_run=False, keep=False)
-    except CommandError as error:
-        if not error.result:
-            before = sent_before + sum(note.startswith("sent ") for note in notes)
-            raise CommandError(
-                f"after {before:,} message(s) were sent back: {explain(error, is_change=True)}"
-            ) from None
-    sent = sum(note.startswith("sent ") for note in notes[:-1])  # The last note is the total.
-    return _Result(sent, [note for note in notes if note.startswith("skipped")])
+    sender = Sender(api, source=stream, to_subject=None, report=lambda _: None)
+    redrive = Redrive(api, sender, stream=info, selection=selection, report=lambda _: None)
+    if (result := await redrive.run(dry_run=False, keep=False)).error is not None:
+        sent = sent_before + len(result.sent)
+        raise CommandError(f"after {sent:,} message(s) were sent back: {explain(result.error, is_change=True)}")
+    return result
 
 
 async def _check_may_delete(api: JetStream, stream: str) -> None:
@@ -58,7 +46,7 @@ class RedriveLetter(Change, frozen=True, tag="redrive"):
             subject=">", origin=None, consumer=None, reason=None, first_seq=self.seq, last_seq=self.seq, limit=1
         )
         if not (result := await _redrive(api, self.stream, one)).sent:
-            raise CommandError("; ".join(result.skipped) or f"{self.stream} has no dead letter {self.seq}")
+            raise CommandError("; ".join(map(str, result.skipped)) or f"{self.stream} has no dead letter {self.seq}")
         return Outcome("The message is back in its origin stream.")
 
 
@@ -101,7 +89,8 @@ class RedriveLetters(Change, frozen=True, tag="redrive_all"):
                 limit=None,
             )
             result = await _redrive(api, self.stream, selection, sent)
-            sent, skipped, why = sent + result.sent, skipped + len(result.skipped), "".join(result.skipped[:1])
+            sent, skipped = sent + len(result.sent), skipped + len(result.skipped)
+            why = str(result.skipped[0]) if result.skipped else ""
         text = f"{sent:,} message(s) are back in their origin streams."
         text += f" {skipped:,} could not be sent and stay. {why}".rstrip() if skipped else ""
         if last < end:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from typing import TypedDict
+from typing import NamedTuple
 
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
@@ -11,11 +11,23 @@ from services.shared.client.redrive.letters import Letter, Selection, StoredMess
 from services.shared.client.redrive.sender import RejectedError, Sender
 
 
-class Outcome(TypedDict):
-    """The output of `--json`: the sequences of the letters that were sent, and why each of the others was not."""
+class Skipped(NamedTuple):
+    """A letter that stays in the dead letter stream. `letter` describes it."""
+
+    seq: int
+    letter: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"skipped {self.letter}: {self.reason}"
+
+
+class Result(NamedTuple):
+    """`sent` has the sequences of the letters that were sent. `error` is set if it has ended the pass early."""
 
     sent: list[int]
-    skipped: dict[int, str]
+    skipped: list[Skipped]
+    error: CommandError | None = None
 
 
 class Redrive:
@@ -30,31 +42,36 @@ class Redrive:
         self._stream = stream
         self._selection = selection
 
-    async def run(self, *, dry_run: bool, keep: bool) -> Outcome:
-        """Raise CommandError at the end if a letter could not be sent."""
+    async def run(self, *, dry_run: bool, keep: bool) -> Result:
+        """Return what the pass has done, also if it fails."""
+        result = Result([], [])
+        try:
+            await self._send_all(result, dry_run=dry_run, keep=keep)
+        except CommandError as error:
+            return result._replace(error=error)
+        return result
+
+    async def _send_all(self, result: Result, *, dry_run: bool, keep: bool) -> None:
         name = self._stream.name
         if self._stream.config.get("deny_delete") and not keep:
             raise CommandError(f"{name} does not allow deletes, so every run would resend its letters; see --keep")
-        verb, outcome = "would send" if dry_run else "sent", Outcome(sent=[], skipped={})
+        verb = "would send" if dry_run else "sent"
         async for letter in self._letters():
             try:
                 publish = await self._sender.prepare(letter)
                 if publish is not None and not dry_run:
                     await self._sender.send(publish)
             except RejectedError as error:
-                self._report(f"skipped {letter}: {error}")
-                outcome["skipped"][letter.message.seq] = str(error)
+                result.skipped.append(skipped := Skipped(letter.message.seq, str(letter), str(error)))
+                self._report(str(skipped))
                 continue
+            result.sent.append(letter.message.seq)
             self._report(f"{verb} {letter}")
             if not dry_run and not keep:
                 await self._delete(letter.message.seq)
-            outcome["sent"].append(letter.message.seq)
-            if len(outcome["sent"]) == self._selection.limit:
+            if len(result.sent) == self._selection.limit:
                 break
-        self._report(f"{verb} {len(outcome['sent'])} message(s)")
-        if skipped := len(outcome["skipped"]):
-            raise CommandError(f"{skipped} message(s) cannot be sent and stay in {name}", result=outcome)
-        return outcome
+        self._report(f"{verb} {len(result.sent)} message(s)")
 
     async def _letters(self) -> AsyncIterator[Letter]:
         selection, end = self._selection, self._stream.state.last_seq
