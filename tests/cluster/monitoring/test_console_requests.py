@@ -76,6 +76,15 @@ async def test_keys_are_listed_past_deleted_ones_and_in_a_mirror(console, js):
     )
 
 
+async def test_key_that_has_changed_is_not_saved(console, js):
+    await console.ask("create_stream", kind="keys", name="b", confirmed=True)
+    for value in (b"shown", b"newer"):
+        await js.publish("$KV.b.key", value)
+    for action in ("put_key", "delete_key"):
+        refusal = await console.refusal(action, stream="KV_b", key="key", revision=1, confirmed=True)
+        assert refusal.endswith("wrong last sequence: 2; the key has changed since it was shown")
+
+
 async def test_redrive_counts_what_it_has_sent_and_skipped(console, js):
     await js.create_stream("DEAD")
     await js.create_stream("JOBS")

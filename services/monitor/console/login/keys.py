@@ -30,9 +30,10 @@ from services.monitor.console.units import parse_duration
 from services.monitor.formatting import format_bytes
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import JetStream, StreamInfo
+from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.client.redrive.letters import StoredMessage, get_message
 from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import format_go_duration
 
 KEY_OPERATION: Final = "KV-Operation"
@@ -189,10 +190,11 @@ class _KeyChange(Change, frozen=True):
             return api.decode(
                 await api.request(self._subject(), data, headers=encode_headers(headers + guards)), Response
             ).seq
-        except CommandError as error:
-            if "no responders" in str(error) and (origin := (await api.stream(self.stream)).config.get("mirror")):
+        except ApiError as error:
+            has_no_responders = (cause := error.unanswered) and cause.is_transient and not cause.may_have_arrived
+            if has_no_responders and (origin := (await api.stream(self.stream)).config.get("mirror")):
                 raise CommandError(f"{self.stream} is a mirror; change the key in {origin['name']}") from None
-            if "wrong last sequence" in str(error):
+            if error.err_code in (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SEQUENCE_IN_BATCH):
                 raise CommandError(f"{error}; the key has changed since it was shown") from None
             raise
 
