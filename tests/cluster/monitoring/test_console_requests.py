@@ -76,6 +76,24 @@ async def test_keys_are_listed_past_deleted_ones_and_in_a_mirror(console, js):
     )
 
 
+async def test_keys_are_read_one_by_one_if_direct_gets_are_denied(fleet):
+    users = 'authorization { users: [{user: a, password: a, permissions: {publish: {deny: "$JS.API.DIRECT.>"}}}] }'
+    fleet.start("n1", f"{LOGIN}debug: true\n{users}\n{fleet.jetstream('n1')}", monitoring=True)
+    console = await ConsoleClient(fleet["n1"]).log_in(user="a", password="a")
+    await console.ask("create_stream", kind="keys", name="b", confirmed=True)
+    async with jetstream_client(fleet["n1"], "a") as js:
+        for number in range(100):
+            await js.publish(f"$KV.b.gone.{number}", b"", "KV-Operation: DEL")
+        await js.publish("$KV.b.live", b"value")
+    line = "Console: a direct get from KV_b failed, so its entries are read one by one: Permissions Violation"
+
+    async def is_listed_and_logged():
+        page = await console.ask("read_keys", stream="KV_b")
+        return [each["key"] for each in page["messages"]] == ["live"] and line in fleet["n1"].log_text()
+
+    await eventually(is_listed_and_logged, within_s=30)
+
+
 async def test_key_that_has_changed_is_not_saved(console, js):
     await console.ask("create_stream", kind="keys", name="b", confirmed=True)
     for value in (b"shown", b"newer"):

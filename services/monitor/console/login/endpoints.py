@@ -131,6 +131,8 @@ class LoginEndpoints:
             raise _RefusedError(403, f"You are logged in to account {account}, not to {request.account}.")
         if isinstance(request, subjects.WatchSubject):
             return await self._watches.setdefault(session, subjects.Watch(session.client)).poll(request.subject)
+        if isinstance(request, keys.ReadKeys | objects.ReadObjects):
+            return await request.run(api, self._log)
         if not isinstance(request, Change):
             return await request.run(api)
         if request.preview:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
 from typing import Final, TypeAlias
@@ -33,6 +32,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.client.redrive.letters import StoredMessage, get_message
 from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import format_go_duration
 
@@ -45,6 +45,7 @@ _SERVER_HEADER_PREFIXES: Final = (
 """The starts of the headers that told the server how to store one revision, and do not belong to the next."""
 DIRECT_SUBJECTS: Final = 1000
 DIRECT_BYTES_MAX: Final = 4 << 20
+_END_OF_BATCH: Final = "204"
 
 Show: TypeAlias = Callable[[StoredMessage], Message | None]
 
@@ -64,22 +65,27 @@ async def read_subjects(api: JetStream, stream: str, pattern: str, offset: int =
     return await api.read(SubjectsPage, f"STREAM.INFO.{stream}", {"subjects_filter": pattern, "offset": offset})
 
 
-async def _find_hidden(api: JetStream, stream: str, subjects: Sequence[str], show: Show) -> set[str]:
+async def _find_hidden(api: JetStream, stream: str, subjects: Sequence[str], show: Show, log: Logger) -> set[str]:
     """Return subjects whose last messages need not be shown. One direct get is much faster than a request for each."""
     hidden: set[str] = set()
-    with suppress(RequestError), api.client.inbox(timeout_s=0) as inbox:
-        inbox.asked = f"{api.prefix}DIRECT.GET.{stream}"
-        request = {"multi_last": subjects, "max_bytes": DIRECT_BYTES_MAX}
-        api.client.publish(inbox.asked, msgspec.json.encode(request), reply=inbox.subject)
-        while not (reply := await inbox.next()).status:
-            stored = StoredMessage("", 0, datetime.now(UTC), reply.headers, reply.payload)
-            subject = next((each.value for each in stored.headers[::-1] if each.name == "Nats-Subject"), "")
-            if subject and show(replace(stored, subject=subject)) is None:
-                hidden.add(subject)
+    try:
+        with api.client.inbox(timeout_s=0) as inbox:
+            inbox.asked = f"{api.prefix}DIRECT.GET.{stream}"
+            request = {"multi_last": subjects, "max_bytes": DIRECT_BYTES_MAX}
+            api.client.publish(inbox.asked, msgspec.json.encode(request), reply=inbox.subject)
+            while not (reply := await inbox.next()).status:
+                stored = StoredMessage("", 0, datetime.now(UTC), reply.headers, reply.payload)
+                subject = next((each.value for each in stored.headers[::-1] if each.name == "Nats-Subject"), "")
+                if subject and show(replace(stored, subject=subject)) is None:
+                    hidden.add(subject)
+        if not reply.status.startswith(_END_OF_BATCH):
+            raise RequestError(reply.status)
+    except RequestError as error:
+        log.debug(f"Console: a direct get from {stream} failed, so its entries are read one by one: {error}")
     return hidden
 
 
-async def list_latest(api: JetStream, info: StreamInfo, pattern: str, start: int, show: Show) -> Messages:
+async def list_latest(api: JetStream, info: StreamInfo, pattern: str, start: int, show: Show, log: Logger) -> Messages:
     """Return a page of the last messages on subjects, by name. `start` counts subjects from 1, also hidden ones."""
     stream, offset, use_direct_get = info.name, max(start - 1, 0), bool(info.config.get("allow_direct"))
     page = await read_subjects(api, stream, pattern, offset)
@@ -87,7 +93,7 @@ async def list_latest(api: JetStream, info: StreamInfo, pattern: str, start: int
     hidden, checked_until = set[str](), 4 * LANES
     while at < len(subjects) and len(found) < PAGE_MESSAGES and time.monotonic() < deadline_s:
         if use_direct_get and at >= checked_until:
-            hidden = await _find_hidden(api, stream, subjects[at : (checked_until := at + DIRECT_SUBJECTS)], show)
+            hidden = await _find_hidden(api, stream, subjects[at : (checked_until := at + DIRECT_SUBJECTS)], show, log)
             use_direct_get = bool(hidden)
         places = range(at, min(checked_until if use_direct_get else len(subjects), len(subjects)))
         unread = list(islice((place for place in places if subjects[place] not in hidden), LANES))
@@ -137,9 +143,9 @@ class ReadKeys(Request, frozen=True, tag="read_keys"):
     text: str = ""
     find_deleted: bool = False
 
-    async def run(self, api: JetStream) -> Messages:
+    async def run(self, api: JetStream, log: Logger) -> Messages:
         prefix = bucket_prefix(info := await api.stream(check_name(self.stream)), "KV", "$KV")
-        return await list_latest(api, info, prefix + check_filter(self.subject), self.start, self._show)
+        return await list_latest(api, info, prefix + check_filter(self.subject), self.start, self._show, log)
 
     def _show(self, stored: StoredMessage) -> Message | None:
         key, text = stored.subject.split(".", 2)[2], self.text.encode().lower()

@@ -16,6 +16,7 @@ from services.monitor.console.login.requests import Count, Request, check_name
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage, get_message
+from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 
@@ -60,9 +61,9 @@ class ReadObjects(Request, frozen=True, tag="read_objects"):
     start: Count = 0
     text: str = ""
 
-    async def run(self, api: JetStream) -> Messages:
+    async def run(self, api: JetStream, log: Logger) -> Messages:
         prefix = bucket_prefix(info := await api.stream(check_name(self.stream)), "OBJ", "$O")
-        return await list_latest(api, info, f"{prefix}M.>", self.start, self._show)
+        return await list_latest(api, info, f"{prefix}M.>", self.start, self._show, log)
 
     def _show(self, stored: StoredMessage) -> Message | None:
         if (info := _parse_info(stored)) is None or self.text.casefold() not in info.name.casefold():
