@@ -35,6 +35,13 @@ def test_units_are_read_as_people_type_them():
     assert units.parse_count("1,000,000") == 10**6
 
 
+def test_durations_of_forms_differ_from_those_of_go():
+    assert [units.parse_duration(text) for text in ("1 Min 2 SECS ", "0.5ns0.5ns")] == [62 * 10**9, 1]
+    for text in ("5us", ".5s", "5.s", "+5s", "0.5ns"):
+        with pytest.raises(CommandError):
+            units.parse_duration(text)
+
+
 @pytest.mark.parametrize("text", ["-1", "1,5", "1e9", "ten", "5 x", "9" * 20, "1h30"])
 def test_ambiguous_or_invalid_number_is_refused(text):
     for parse in (units.parse_size, units.parse_duration, units.parse_count):
