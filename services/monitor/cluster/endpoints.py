@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
 from starlette.requests import Request
 
 from services.monitor.cluster.quorum import compute_quorums
@@ -12,9 +11,8 @@ from services.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_s
 from services.monitor.cluster.stall import explain_stall
 from services.monitor.system.accounts import resolve_account
 from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
-from services.monitor.system.raw_json import indent_json
 from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report
-from services.monitor.web.responses import HttpResponse, render_error
+from services.monitor.web.responses import HttpResponse, render_error, render_report
 
 EXPLAINED_MAX: Final = 10
 """Maximum number of groups or consumers described in `sentence`. The accompanying list is complete."""
@@ -40,7 +38,7 @@ class ClusterEndpoints:
         else:
             role = "router" if router is None else "jetstream_node"
             verdict = SafeToStopResult(server=local.name, safe=False, error=f"the {role} is not responding")
-        return _render_json(verdict, status=200 if verdict.safe else UNAVAILABLE)
+        return render_report(verdict, status=200 if verdict.safe else UNAVAILABLE)
 
     async def why_quorum(self, request: Request) -> HttpResponse:
         """Explain the quorum of the given `account` and `stream`, or of every degraded group if no stream is given."""
@@ -56,7 +54,7 @@ class ClusterEndpoints:
         if stream and not groups:
             return _not_found(f"stream {stream!r}", account)
         sentence = " ".join(group.explain() for group in groups[:EXPLAINED_MAX])
-        return _render_json(
+        return render_report(
             {"sentence": sentence or "Every group has a leader and all its replicas.", "groups": groups}
         )
 
@@ -91,14 +89,10 @@ class ClusterEndpoints:
         if name and not consumers and group.leader:
             return _not_found(f"consumer {name!r} of stream {stream!r}", account)
         sentences = [*([] if group.has_quorum else [group.explain()]), *map(explain_stall, consumers[:EXPLAINED_MAX])]
-        return _render_json({"sentence": " ".join(sentences) or "The stream has no consumers.", "consumers": consumers})
+        return render_report(
+            {"sentence": " ".join(sentences) or "The stream has no consumers.", "consumers": consumers}
+        )
 
 
 def _not_found(resource: str, account: str) -> HttpResponse:
     return render_error(f"{resource} not found in account {account!r}", status=NOT_FOUND)
-
-
-def _render_json(body: object, *, status: int = 200) -> HttpResponse:
-    return HttpResponse(
-        status, indent_json(msgspec.json.encode(body)), "application/json", {"Cache-Control": "no-store"}
-    )

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exposition import ROWS_MAX, Row, build_metric
 from services.monitor.problems.harm_checks import NodeReports, check_nodes
+from services.monitor.problems.kinds import first_of_each_kind
 from services.shared.system.harms import merge_harms
 from services.shared.system.reports import ConsumerWait, StreamName
-
-PER_KIND_MAX: Final = 20
 
 
 def _without_empty(**labels: str) -> Mapping[str, str]:
@@ -28,11 +25,10 @@ def collect_problem_metrics(node: NodeReports, *, durables: Sequence[Mapping[str
         for each in merge_harms([node.harms])[:ROWS_MAX]
     ]
     yield build_metric("counter", "natsfleet_harm_total", "What the node has refused, dropped or given up.", harms)
-    counts, problems = Counter[str](), list[Row]()
-    for each in check_nodes([node], time.time()):
-        counts[each.kind] += 1
+    problems = list[Row]()
+    for each in first_of_each_kind(check_nodes([node], time.time())):
         names = _without_empty(reason=each.reason, account=each.account, stream=each.stream, consumer=each.consumer)
-        problems += [({"kind": each.kind, **names}, 1)] if counts[each.kind] <= PER_KIND_MAX else []
+        problems.append(({"kind": each.kind, **names}, 1))
     yield build_metric("gauge", "natsfleet_problem", "1 for each problem that the node has.", problems or [({}, 0)])
     waits = node.jetstream.waits if node.jetstream else []
     # A consumer that a full list lacks may have waiting messages too.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -11,6 +12,8 @@ from services.shared.system.reports import StreamName
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 Severity: TypeAlias = Literal["critical", "warning"]
+
+PER_KIND_MAX: Final = 20
 
 
 class Kind(NamedTuple):
@@ -125,6 +128,15 @@ def build_problem(
         consumer=consumer,
         leafnode=leafnode,
     )
+
+
+def first_of_each_kind(problems: Iterable[Problem]) -> list[Problem]:
+    counts, kept = Counter[str](), list[Problem]()
+    for problem in problems:
+        counts[problem.kind] += 1
+        if counts[problem.kind] <= PER_KIND_MAX:
+            kept.append(problem)
+    return kept
 
 
 class ProblemList(Struct, frozen=True):

@@ -14,7 +14,7 @@ from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
 from services.monitor.problems.checks import FORECAST_BASIS_S
 from services.monitor.problems.observation import Observation, Server
 from services.monitor.problems.replies import SharedRequests
-from services.monitor.system.client import UNAVAILABLE, ServerQueryClient, ServerRef, ServerReply
+from services.monitor.system.client import UNAVAILABLE, KnownServers, ServerQueryClient, ServerRef, ServerReply
 from services.monitor.system.history import History
 from services.monitor.system.views import Leafz, Statistics
 from services.shared.system.reports import JetStreamReport, RouterReport
@@ -24,10 +24,6 @@ T = TypeVar("T")
 SERVERS_MAX: Final = 256
 FIRST_ROUND_SHARE: Final = 0.7
 """The rest of the time is for the requests that depend on the first replies."""
-
-
-class _KnownServers(msgspec.Struct, frozen=True):
-    servers: list[ServerRef] = []
 
 
 class Observer:
@@ -44,9 +40,8 @@ class Observer:
         self._late: set[str] = set()
 
     async def observe(self) -> Observation:
-        listed = await self._ask(self._local, "SERVERZ", {}, _KnownServers)
-        others = listed.servers if isinstance(listed, _KnownServers) else []
-        known = [self._local, *sorted(others, key=lambda ref: (ref.name, ref.id))][:SERVERS_MAX]
+        listed = await self._ask(self._local, "SERVERZ", {}, KnownServers)
+        known = listed.with_local(self._local)[:SERVERS_MAX] if isinstance(listed, KnownServers) else [self._local]
         describing = {ref: asyncio.create_task(self._describe(ref)) for ref in known}
         reports = await self._inspect_jetstream(known, describing[self._local])
         described = await asyncio.gather(*describing.values())

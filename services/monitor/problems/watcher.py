@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 from starlette.requests import Request
 
 from services.monitor.problems.checks import find_problems
-from services.monitor.problems.kinds import Problem, ProblemList
+from services.monitor.problems.kinds import Problem, ProblemList, first_of_each_kind
 from services.monitor.problems.observation import Observation
 from services.monitor.problems.observer import Observer
 from services.monitor.problems.replies import USABLE_S, SharedRequests
 from services.monitor.system.client import ServerQueryClient
 from services.monitor.system.history import History
-from services.monitor.system.raw_json import indent_json
-from services.monitor.web.responses import HttpResponse, render_error
+from services.monitor.web.responses import HttpResponse, render_error, render_report
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 FRESH_S: Final = 1.0
@@ -27,7 +24,6 @@ DEADLINE_S: Final = 5.0
 """The first round of requests then outlasts the timeout for another server."""
 PATIENCE_S: Final = 0.4
 """A page waits this long for a new result, if it has a usable one."""
-PER_KIND_MAX: Final = 20
 
 
 class Result(NamedTuple):
@@ -38,10 +34,7 @@ class Result(NamedTuple):
 
     def summary(self) -> ProblemList:
         """Return the first problems of each kind."""
-        counts, listed = Counter[str](), list[Problem]()
-        for problem in self.problems:
-            counts[problem.kind] += 1
-            listed += [problem] if counts[problem.kind] <= PER_KIND_MAX else []
+        listed = first_of_each_kind(self.problems)
         return ProblemList(listed[0].severity if listed else "ok", listed, len(self.problems) - len(listed))
 
 
@@ -63,8 +56,7 @@ class ProblemWatcher:
         if limit is not None and not (limit.isascii() and limit.isdigit() and len(limit) <= 5):
             return render_error("within_ms must be a number of milliseconds below 100000")
         result = await (self.check(may_be_stale=False) if limit is None else self._check_within(int(limit) / 1000))
-        body = indent_json(msgspec.json.encode(result.summary()))
-        return HttpResponse(200, body, "application/json", {"Cache-Control": "no-store"})
+        return render_report(result.summary())
 
     async def check(self, *, may_be_stale: bool) -> Result:
         """Return the current problems."""

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from services.monitor.system.client import ACCOUNT_STATISTICS, ServerQueryClient
-from services.monitor.system.shapes import list_of, record, text
+from services.monitor.system.reports import fetch
+from services.monitor.system.views import Accstatz
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
-
-_ACCOUNTS: Final = record({"account_statz": list_of(record({"acc": text, "name": text}))})
 
 
 class AmbiguousAccountError(Exception):
@@ -19,9 +16,8 @@ async def resolve_account(servers: ServerQueryClient, name: str) -> str:
     """Return the ID of the account with this ID or JWT name. An unknown name is returned as it is."""
     if name in ("", GLOBAL_ACCOUNT):
         return GLOBAL_ACCOUNT
-    [reply] = await servers.query(ACCOUNT_STATISTICS, {"include_unused": True}, shape=_ACCOUNTS)
-    rows = reply.data["account_statz"] if reply.data else []
-    found: list[str] = sorted(row["acc"] for row in rows if name in (row["acc"], row["name"]))
+    page = await fetch(servers, servers.local, ACCOUNT_STATISTICS, {"include_unused": True}, Accstatz) or Accstatz()
+    found = sorted(row.acc for row in page.account_statz or () if name in (row.acc, row.name))
     if name in found or not found:
         return name
     if len(found) > 1:

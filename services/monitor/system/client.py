@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
-from msgspec import UNSET, Struct
+from msgspec import UNSET, Struct, convert
 from msgspec.structs import replace
 
 from services.monitor.system.link import LinkLostError, LinkTimeoutError, NoRespondersError, ReplyHandler, repeat_once
 from services.monitor.system.raw_json import join_object, split_object
-from services.monitor.system.shapes import Shape, list_of, or_empty, record, text
+from services.monitor.system.shapes import Shape, instance_of
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
@@ -42,8 +42,6 @@ UNAVAILABLE: Final = 503
 ERROR_STATUSES: Final = range(400, 600)
 WRONG_SHAPE: Final = "malformed reply: a field is missing or has an invalid value"
 
-_SERVERS: Final = or_empty(record({}, servers=list_of(record({"id": text, "name": text}))))
-
 
 class Link(Protocol):
     """The part of the router link that this client uses."""
@@ -60,6 +58,16 @@ class ServerRef(Struct, frozen=True):
 
     id: str
     name: str
+
+
+class KnownServers(Struct, frozen=True):
+    """`SERVERZ`: the other servers that a router knows."""
+
+    servers: list[ServerRef] = []
+
+    def with_local(self, local: ServerRef) -> list[ServerRef]:
+        """Return the local server, then the others sorted by name."""
+        return [local, *sorted(self.servers, key=lambda ref: (ref.name, ref.id))]
 
 
 class ServerReply(Struct, frozen=True, kw_only=True):
@@ -131,13 +139,9 @@ class ServerQueryClient:
         return [await self.query_one(request_name, body, matches[0], shape)]
 
     async def list_servers(self) -> list[ServerRef]:
-        """Return the local server, then the others sorted by name.
-
-        If the router does not respond, return only the local server.
-        """
-        reply = await self.query_one("SERVERZ", {}, self.local, _SERVERS)
-        others = [ServerRef(entry["id"], entry["name"]) for entry in (reply.data or {}).get("servers", ())]
-        return [self.local, *sorted(others, key=lambda target: (target.name, target.id))]
+        """Return all servers, or only the local one if the router does not respond."""
+        reply = await self.query_one("SERVERZ", {}, self.local, instance_of(KnownServers))
+        return convert(reply.data or {}, KnownServers).with_local(self.local)
 
     async def query_one(
         self, request_name: str, body: Mapping[str, Any], target: ServerRef, shape: Shape | None = None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from base64 import b64decode
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 from urllib.parse import quote
 
 from starlette.applications import Starlette
@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from services.monitor.system.client import BAD_GATEWAY, ServerRef, parse_reply
+from services.monitor.system.client import BAD_GATEWAY, Link, ServerRef, parse_reply
 from services.monitor.system.link import LinkLostError, LinkTimeoutError
 from services.monitor.system.shapes import Shape, list_of, record, text
 from services.monitor.web.query import QueryError, parse_int
@@ -42,13 +42,6 @@ _VARIABLES: Final = record({"cmdline": list_of(text)})
 
 class ReplyError(Exception):
     """The router's reply is an error, or is malformed."""
-
-
-class Link(Protocol):
-    """The part of the router link that the profiling port uses."""
-
-    async def request(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
-        """Send a request and return the reply. Raises LinkLostError or LinkTimeoutError."""
 
 
 class PprofSite:

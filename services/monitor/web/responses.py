@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final
 
+import msgspec
 from msgspec import Struct, field
 
 from services.monitor.system import shapes
@@ -61,6 +62,12 @@ class HttpResponse(Struct, frozen=True):
 def render_error(text: str, *, status: int = 400) -> HttpResponse:
     """Return a plain-text error response with no trailing newline."""
     return HttpResponse(status, text.encode(errors="replace"), _TEXT)
+
+
+def render_report(body: object, *, status: int = 200) -> HttpResponse:
+    """Return what the monitor has worked out itself, as indented JSON."""
+    text = indent_json(msgspec.json.encode(body))
+    return HttpResponse(status, text, "application/json", {"Cache-Control": "no-store"})
 
 
 def render_not_found() -> HttpResponse:
