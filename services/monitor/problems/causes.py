@@ -22,9 +22,6 @@ class Rule(NamedTuple):
         return harm.recent >= self.count_min and (harm.is_lasting or not self.must_last)
 
 
-UNREPORTED: Final[frozenset[Cause]] = frozenset({"client_error", "login", "trace_skipped"})
-"""These are only counted. `LoginsFailing` has a count of its own, which earlier releases report too."""
-
 _REFUSES: Final = "refuses publishes"
 _REJECTS: Final = "rejects messages"
 _REQUESTS: Final = "refuses JetStream requests"

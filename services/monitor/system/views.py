@@ -28,7 +28,6 @@ class Link(Struct, frozen=True):
 
 
 class StorageUsage(Struct, frozen=True):
-    memory: int = 0
     storage: int = 0
 
 

@@ -63,7 +63,7 @@ const SEARCH_FIELDS = {
 // Browses the messages of a stream, or the keys or objects of a bucket. `act` confirms and sends a change.
 const renderBrowser = ({ account, stream, browser: kind, is_read_only: isReadOnly }, act, report) => {
   const hasSequences = kind === "messages";
-  const list = html("ol", { class: "messages" }), state = html("p", { class: "muted searched", role: "status" });
+  const list = html("ol", { class: "messages" }), state = html("p", { class: "muted", role: "status" });
   // `place` is the position of the shown page in a request, and `earlier` holds those of the pages of names before it.
   let filters = {}, place = {}, earlier = [], neighbours = {}, runs = 0;
   const read = (request) => post("request", { account, stream, ...request });

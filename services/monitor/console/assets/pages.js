@@ -22,7 +22,7 @@ const renderPager = ({ offset, total, reachable, size }) => {
   const last = Math.floor((reachable - 1) / size) * size;
   const limit = reachable < total && `In this order, the list ends after ${number(reachable)} rows.`;
   return html("nav", { class: "controls", "aria-label": "Pages" },
-    html("span", { class: "muted count" }, offset < total ? `${number(offset + 1)} to ${number(end)} of ${number(total)}` : ""),
+    html("span", { class: "muted" }, offset < total ? `${number(offset + 1)} to ${number(end)} of ${number(total)}` : ""),
     step("First", 0, offset > 0), step("Previous", Math.max(offset - size, 0), offset > 0),
     step("Next", offset + size, end < reachable), step("Last", last, end < reachable),
     limit && html("span", { class: "muted" }, limit));
@@ -56,13 +56,13 @@ const renderSearch = (paging, refresh) => {
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
 
 const renderProblems = ({ items, note }) => {
-  const item = ({ problem, href, runbook }) => html("li", { class: `problem ${problem.severity}-edge`, "data-kind": problem.kind },
+  const item = ({ problem, href, runbook }) => html("li", { class: `problem ${problem.severity}-edge` },
     html("div", { class: "controls" },
       html("a", { href, class: problem.severity }, problem.title),
       html("span", { class: "muted" }, problem.is_first_seen ? "first seen " : "began ", renderTime(problem.since))),
-    html("p", { class: "cause" }, problem.cause),
+    html("p", {}, problem.cause),
     html("p", { class: "muted" }, withCode(problem.action), " ", html("a", { href: runbook, class: "runbook" }, "Runbook")));
-  return [items.length > 0 && html("ol", { class: "problems" }, items.map(item)), note && html("p", { class: items.length ? "muted" : "ok" }, note)];
+  return [items.length > 0 && html("ol", {}, items.map(item)), note && html("p", { class: items.length ? "muted" : "ok" }, note)];
 };
 
 // Shows the values of the step under the pointer. The first and the last line of the time axis give the scale.
@@ -106,7 +106,7 @@ const renderLookup = ({ href, parameter, label, value }) => {
 const renderTopology = ({ width, height, nodes, edges }) => {
   const edge = (ends) => {
     const [from, to] = ends.map((at) => nodes[at]);
-    return svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: from.kind === to.kind ? "route" : "remote" });
+    return svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: from.kind !== to.kind && "remote" });
   };
   const shapes = {
     server: () => svg("circle", { r: 13 }),

@@ -3,7 +3,7 @@
 import re
 from typing import get_args
 
-from services.monitor.problems.causes import RULES, UNREPORTED
+from services.monitor.problems.causes import RULES
 from services.monitor.problems.kinds import KINDS
 from services.shared.system.causes import CLOSE_CAUSES, Cause, find_error_cause
 from services.shared.system.harms import OBJECTS_MAX, WINDOW_S, HarmCounts
@@ -12,6 +12,8 @@ from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.servers import REPOSITORY
 
+UNREPORTED = {"client_error", "login", "trace_skipped"}
+"""These causes are only counted. `LoginsFailing` has a count of its own, which earlier releases report too."""
 OWN_MISTAKES = {*(REPOSITORY / "tests/unit/monitor/problems/client_errors.txt").read_text().split()}
 """API errors for an invalid request, for a failed condition, or for a name that exists or does not."""
 HARMLESS_CLOSES = """CLIENT_CLOSED WRITE_ERROR READ_ERROR DUPLICATE_ROUTE ROUTE_REMOVED SERVER_SHUTDOWN INTERNAL_CLIENT
