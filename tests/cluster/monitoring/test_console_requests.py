@@ -76,6 +76,53 @@ async def test_keys_are_listed_past_deleted_ones_and_in_a_mirror(console, js):
     )
 
 
+async def test_keys_are_read_one_by_one_if_direct_gets_are_denied(fleet):
+    users = 'authorization { users: [{user: a, password: a, permissions: {publish: {deny: "$JS.API.DIRECT.>"}}}] }'
+    fleet.start("n1", f"{LOGIN}debug: true\n{users}\n{fleet.jetstream('n1')}", monitoring=True)
+    console = await ConsoleClient(fleet["n1"]).log_in(user="a", password="a")
+    await console.ask("create_stream", kind="keys", name="b", confirmed=True)
+    async with jetstream_client(fleet["n1"], "a") as js:
+        for number in range(100):
+            await js.publish(f"$KV.b.gone.{number}", b"", "KV-Operation: DEL")
+        await js.publish("$KV.b.live", b"value")
+    line = "Console: a direct get from KV_b failed, so its entries are read one by one: Permissions Violation"
+
+    async def is_listed_and_logged():
+        page = await console.ask("read_keys", stream="KV_b")
+        return [each["key"] for each in page["messages"]] == ["live"] and line in fleet["n1"].log_text()
+
+    await eventually(is_listed_and_logged, within_s=30)
+
+
+async def test_key_that_has_changed_is_not_saved(console, js):
+    await console.ask("create_stream", kind="keys", name="b", confirmed=True)
+    for value in (b"shown", b"newer"):
+        await js.publish("$KV.b.key", value)
+    for action in ("put_key", "delete_key"):
+        refusal = await console.refusal(action, stream="KV_b", key="key", revision=1, confirmed=True)
+        assert refusal.endswith("wrong last sequence: 2; the key has changed since it was shown")
+
+
+async def test_redrive_counts_what_it_has_sent_and_skipped(console, js):
+    await js.create_stream("DEAD")
+    await js.create_stream("JOBS")
+    await js.create_consumer("JOBS", "C", metadata={"natsfleet.dead_letter.stream": "DEAD"})
+    for subject in ("JOBS.a", "JOBS.b", "JOBS.a"):
+        await js.publish(subject)
+        await js.pull("JOBS", "C")
+        await js.ack(await js.next_delivery(), b"+TERM")
+    await js.wait_for_messages("DEAD", 3)
+    await js.api("STREAM.UPDATE.JOBS", name="JOBS", subjects=["JOBS.a"])
+    refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
+    assert refusal.startswith(
+        "7 message(s) are back in their origin streams. 1 could not be sent and stay. skipped 2 ("
+    )
+    assert "JOBS does not listen on" in await console.refusal("redrive", stream="DEAD", seq=2, confirmed=True)
+    await js.api("STREAM.UPDATE.DEAD", name="DEAD", subjects=["DEAD.>"], deny_delete=True)
+    refusal = await console.refusal("redrive_all", stream="DEAD", sent=5, confirmed=True)
+    assert refusal.startswith("after 5 message(s) were sent back: DEAD does not allow deletes")
+
+
 async def test_publish_reports_what_the_stream_answered(console, js, fleet):
     await js.create_stream("FULL", max_msgs=1, discard="new")
     await js.create_stream("QUIET", no_ack=True)

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.monitor.console import units
+from services.monitor.console.endpoints import render_shell
 from services.monitor.console.login.payloads import to_bytes, to_editable
 from services.monitor.console.pages.runbook import _read_entries, parse_entry
 from services.monitor.problems.kinds import KINDS
@@ -34,6 +35,13 @@ def test_units_are_read_as_people_type_them():
     assert units.parse_count("1,000,000") == 10**6
 
 
+def test_durations_of_forms_differ_from_those_of_go():
+    assert [units.parse_duration(text) for text in ("1 Min 2 SECS ", "0.5ns0.5ns")] == [62 * 10**9, 1]
+    for text in ("5us", ".5s", "5.s", "+5s", "0.5ns"):
+        with pytest.raises(CommandError):
+            units.parse_duration(text)
+
+
 @pytest.mark.parametrize("text", ["-1", "1,5", "1e9", "ten", "5 x", "9" * 20, "1h30"])
 def test_ambiguous_or_invalid_number_is_refused(text):
     for parse in (units.parse_size, units.parse_duration, units.parse_count):
@@ -44,3 +52,12 @@ def test_ambiguous_or_invalid_number_is_refused(text):
 def test_each_kind_of_problem_has_a_runbook_page():
     for kind in KINDS:
         assert parse_entry(_read_entries()[kind]), kind
+
+
+def test_page_is_self_contained_and_sets_csp():
+    page = render_shell()
+    text = page.body.decode().replace("http://www.w3.org/2000/svg", "")
+    assert "http://" not in text
+    assert "https://" not in text
+    assert "/*style*/" not in text
+    assert "default-src 'none'" in page.headers["Content-Security-Policy"]
