@@ -10,9 +10,10 @@ from typing import Final
 
 import trio
 
-from services.resolver.parser import Message, MessageParser
+from services.resolver.parser import MessageParser
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.role_link.trio_dialer import dial_router
+from services.shared.wire.client_protocol import Message, encode_publish
 
 RECONNECT_DELAY_S: Final = 0.05
 _READ_BYTES: Final = 1 << 16
@@ -37,8 +38,7 @@ class RouterLink:
 
     def publish(self, subject: str, body: bytes, *, reply: str = "") -> None:
         """Publish a message, buffering it while disconnected."""
-        line = f"PUB {subject} {reply} {len(body)}\r\n".encode(errors="surrogateescape")
-        self._outbox += line + body + b"\r\n"
+        self._outbox += encode_publish(subject, body, reply=reply)
         self._has_more.set()
 
     async def run(self, on_messages: Callable[[Sequence[Message]], Awaitable[None]]) -> None:

@@ -4,25 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
-from services.shared.wire.message_line import parse_message_line, split_line
+from services.shared.wire.client_protocol import MESSAGE_OPERATIONS, Message, parse_message_line, split_line
 
 _LINE_BYTES_MAX: Final = 16 << 20
 """Another server may send lines of 16 times `max_control_line`."""
 _CRLF: Final = b"\r\n"
-
-
-class Message(Struct, frozen=True, kw_only=True):
-    """A received message. Headers without a body indicate a "no responders" status.
-
-    `reply` keeps bytes that are not UTF-8 as surrogate escapes.
-    """
-
-    subject: str
-    reply: str
-    headers: bytes = b""
-    body: bytes
 
 
 class MessageParser:
@@ -42,20 +28,14 @@ class MessageParser:
         while (end := self._buffer.find(_CRLF, offset)) >= 0:
             operation, *args = split_line(bytes(self._buffer[offset:end]))
             next_offset = end + len(_CRLF)
-            if operation in (b"MSG", b"HMSG"):
+            if operation in MESSAGE_OPERATIONS:
                 line = parse_message_line(operation, args)
-                if len(self._buffer) < next_offset + line.total_bytes + len(_CRLF):
+                start, next_offset = next_offset, next_offset + line.following_bytes
+                if len(self._buffer) < next_offset:
                     break
-                message = bytes(self._buffer[next_offset : next_offset + line.total_bytes])
-                messages.append(
-                    Message(
-                        subject=line.subject.decode(errors="replace"),
-                        reply=line.reply.decode(errors="surrogateescape"),
-                        headers=message[: line.header_bytes],
-                        body=message[line.header_bytes :],
-                    )
-                )
-                next_offset += line.total_bytes + len(_CRLF)
+                message = line.to_message(bytes(self._buffer[start:next_offset]))
+                # A response may quote a part of the subject, and JSON cannot hold surrogate escapes.
+                messages.append(message._replace(subject=line.subject.decode(errors="replace")))
             elif operation == b"PONG":
                 self.pongs += 1
             offset = next_offset

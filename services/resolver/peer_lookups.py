@@ -9,9 +9,9 @@ from typing import Final
 import trio
 
 from services.resolver.lookups import FetchError
-from services.resolver.parser import Message
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.net.replies import PendingRequests
+from services.shared.wire.client_protocol import Message
 
 NOT_FOUND_GRACE_S: Final = 0.5
 """How long to wait for other servers after the first "not found" response."""
@@ -34,9 +34,9 @@ class PeerLookups:
             while True:
                 response = await replies.next()
                 reason = "account jwt not found"
-                if response.body and (token := decode_jwt(response.body)):
+                if response.payload and (token := decode_jwt(response.payload)):
                     return token
-                if response.body or response.headers:  # headers only: no responders
+                if response.payload or response.headers:  # headers only: no responders
                     break
                 waiting.deadline = min(waiting.deadline, trio.current_time() + NOT_FOUND_GRACE_S)
         raise FetchError(f"{reason}: {account}")

@@ -14,10 +14,10 @@ import msgspec
 import trio
 
 from services.resolver.link import RouterLink
-from services.resolver.parser import Message
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.wire import internal_subjects as subjects
+from services.shared.wire.client_protocol import Message
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 ACK_TIMEOUT_S: Final = 5.0
@@ -66,12 +66,12 @@ class Relay:
     async def _on_messages(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if message.subject == subjects.ACCOUNT_LOOKUP:
-                self._on_lookup(message.body.decode(errors="replace"))
+                self._on_lookup(message.payload.decode(errors="replace"))
             elif message.subject == subjects.ACCOUNTS_SYNC:
-                self._synchronize(message.body)
+                self._synchronize(message.payload)
             elif message.subject == self._ack_subject:
                 # "No responders" counts as success: that role synchronizes when it starts.
-                self._error = message.body.decode(errors="replace")
+                self._error = message.payload.decode(errors="replace")
                 self._acked.set()
 
     def _synchronize(self, request: bytes) -> None:

@@ -14,7 +14,6 @@ from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
 from services.resolver.lookups import FetchError, Lookups
-from services.resolver.parser import Message
 from services.resolver.peer_lookups import PeerLookups
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore
@@ -46,6 +45,7 @@ from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.client_protocol import Message
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS
 from services.shared.wire.quote import quote
 
@@ -307,7 +307,7 @@ class Resolver:
         """Return the result of a request that may modify the store. Respond to read-only requests immediately."""
         if self._peer_lookups.on_message(message):
             return None
-        subject, body = message.subject, message.body
+        subject, body = message.subject, message.payload
         match subject.split("."):
             case [_, _, "CLAIMS", "UPDATE"]:
                 return self._handler.update(decode_jwt(body))
@@ -372,7 +372,7 @@ class Resolver:
             return None
         self._pack_received.set()
         self._pack_deadline = trio.current_time() + self._timeout_s
-        return ClaimsResult(changes=self._handler.merge(decode_jwt(message.body))) if message.body else None
+        return ClaimsResult(changes=self._handler.merge(decode_jwt(message.payload))) if message.payload else None
 
 
 def _create_url_lookups(operators: OperatorOptions) -> UrlLookups:

@@ -13,7 +13,12 @@ from collections.abc import Awaitable, Callable
 from socket import socket
 from typing import Final
 
-from services.shared.wire.message_line import parse_message_line, split_line
+from services.shared.wire.client_protocol import (
+    MESSAGE_OPERATIONS,
+    encode_publish,
+    parse_message_line,
+    split_line,
+)
 
 LINE_BYTES_MAX: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 512 * 1024 * 1024
@@ -43,31 +48,6 @@ class LinkTimeoutError(Exception):
     """The router did not reply in time."""
 
 
-class _PendingRequest:
-    """An in-flight request. `future` completes when `on_reply` returns true."""
-
-    __slots__ = ("_on_reply", "future")
-
-    def __init__(self, on_reply: ReplyHandler, future: asyncio.Future[None]) -> None:
-        self._on_reply = on_reply
-        self.future = future
-
-    def handle_reply(self, body: bytes, *, is_no_responders: bool) -> None:
-        if self.future.done():
-            return
-        try:
-            if is_no_responders:  # a status header with no body
-                self.fail(NoRespondersError())
-            elif self._on_reply(body):
-                self.future.set_result(None)
-        except Exception as error:  # It belongs to this request, and must not end the link that all requests share.
-            self.fail(error)
-
-    def fail(self, error: Exception) -> None:
-        if not self.future.done():
-            self.future.set_exception(error)
-
-
 class Link:
     """Sends requests to the router. `connect` returns a socket connected to the router, or raises OSError."""
 
@@ -76,7 +56,8 @@ class Link:
         self._inbox = f"_INBOX.{os.urandom(11).hex()}"
         self._request_count = 0
         self._closed = False
-        self._pending: dict[bytes, _PendingRequest] = {}
+        self._pending: dict[str, asyncio.Queue[bytes | LinkLostError]] = {}
+        """The replies to each request, by reply subject."""
         self._subscriptions: dict[bytes, tuple[str, Callable[[bytes], None]]] = {}
         """The subject and the handler, by subscription ID."""
         self._request_slots = asyncio.Semaphore(IN_FLIGHT_MAX)
@@ -118,18 +99,20 @@ class Link:
         writer = await self._open_writer()
         self._request_count += 1
         reply = f"{self._inbox}.{self._request_count}"
-        pending = _PendingRequest(on_reply, asyncio.get_running_loop().create_future())
-        self._pending[reply.encode()] = pending
+        replies = self._pending[reply] = asyncio.Queue()
         try:
-            writer.write(f"PUB {subject} {reply} {len(body)}\r\n".encode() + body + b"\r\n")
+            writer.write(encode_publish(subject, body, reply=reply))
             async with asyncio.timeout(timeout_s):
-                await pending.future
+                while isinstance(outcome := await replies.get(), bytes):
+                    if on_reply(outcome):
+                        return
+            raise outcome
         except TimeoutError:
             return
         except ConnectionError as error:
             raise RouterDisconnectedError("lost the connection to the router") from error
         finally:
-            self._pending.pop(reply.encode(), None)
+            del self._pending[reply]
 
     async def wait_disconnected(self) -> None:
         """Open the link if necessary and wait until it closes. Raises LinkLostError if it cannot be opened."""
@@ -147,8 +130,8 @@ class Link:
         self._fail_pending()
 
     def _fail_pending(self) -> None:
-        for pending in self._pending.values():
-            pending.fail(RouterDisconnectedError("the router disconnected"))
+        for replies in self._pending.values():
+            replies.put_nowait(RouterDisconnectedError("the router disconnected"))
 
     async def _open_writer(self) -> asyncio.StreamWriter:
         async with self._connect_lock:
@@ -167,7 +150,11 @@ class Link:
     async def _read_loop(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while line := await reader.readline():
-                await self._handle_line(line.rstrip(b"\r\n"), reader, writer)
+                operation, *arguments = split_line(line)
+                if operation in MESSAGE_OPERATIONS:
+                    await self._read_message(reader, operation, arguments)
+                elif operation == b"PING":
+                    writer.write(b"PONG\r\n")
         except (ConnectionError, asyncio.IncompleteReadError, ValueError):
             pass  # the link is unusable after any of these
         finally:
@@ -175,22 +162,16 @@ class Link:
             writer.close()
             self._fail_pending()
 
-    async def _handle_line(self, line: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        operation, *args = split_line(line)
-        match operation:
-            case b"MSG" | b"HMSG":
-                subject, _, header_bytes, size = parse_message_line(operation, args)
-                if size > REPLY_BYTES_MAX:
-                    raise ValueError(f"reply of {size} bytes exceeds the limit of {REPLY_BYTES_MAX}")
-                body = (await reader.readexactly(size + 2))[header_bytes:-2]
-                if (subscription := self._subscriptions.get(args[1])) is not None:
-                    subscription[1](body)
-                elif (pending := self._pending.get(subject)) is not None:
-                    pending.handle_reply(body, is_no_responders=operation == b"HMSG" and not body)
-            case b"PING":
-                writer.write(b"PONG\r\n")
-            case _:
-                return
+    async def _read_message(self, reader: asyncio.StreamReader, operation: bytes, arguments: list[bytes]) -> None:
+        line = parse_message_line(operation, arguments)
+        if line.total_bytes > REPLY_BYTES_MAX:
+            raise ValueError(f"reply of {line.total_bytes} bytes exceeds the limit of {REPLY_BYTES_MAX}")
+        message = line.to_message(await reader.readexactly(line.following_bytes))
+        if (subscription := self._subscriptions.get(line.sid)) is not None:
+            subscription[1](message.payload)
+        elif (replies := self._pending.get(message.subject)) is not None:
+            is_no_responders = operation == b"HMSG" and not message.payload
+            replies.put_nowait(NoRespondersError() if is_no_responders else message.payload)
 
 
 async def repeat_once(request: Callable[[], Awaitable[bytes]], *, after_s: float) -> bytes:

@@ -1,7 +1,4 @@
-"""A NATS client for the operator tools: requests and inboxes, on raw bytes and with a deadline on every wait.
-
-Subjects are text in which bytes that are not UTF-8 are surrogate escapes.
-"""
+"""A NATS client for the operator tools: requests and inboxes, on raw bytes and with a deadline on every wait."""
 
 from __future__ import annotations
 
@@ -32,7 +29,14 @@ from services.shared.client.handshake import (
 )
 from services.shared.client.local import open_local_link
 from services.shared.client.settings import ConnectionSettings
-from services.shared.wire.message_line import parse_message_line, split_line
+from services.shared.wire.client_protocol import (
+    MESSAGE_OPERATIONS,
+    Message,
+    MessageLine,
+    encode_publish,
+    parse_message_line,
+    split_line,
+)
 from services.shared.wire.untrusted_json import decode_json
 
 CONNECT_S: Final = 12.0
@@ -48,20 +52,6 @@ class RequestError(CommandError):
         super().__init__(text)
         self.is_transient = is_transient
         self.may_have_arrived = may_have_arrived
-
-
-class Message(NamedTuple):
-    """`headers` is the whole header block, as it was sent."""
-
-    subject: str
-    reply: str
-    headers: bytes
-    payload: bytes
-
-    @property
-    def status(self) -> str:
-        """The code and text in the first line of the headers, such as "404 No Messages", or an empty string."""
-        return self.headers.partition(b"\r\n")[0].removeprefix(b"NATS/1.0").strip().decode(errors="replace")
 
 
 class Inbox:
@@ -233,8 +223,7 @@ class Client:
             raise RequestError(f"{subject!r} is not a valid subject", is_transient=False)
         if (size := len(headers) + len(payload)) > self.info.max_payload:
             raise RequestError(f"{size} bytes exceed the max_payload of {self.info.max_payload}", is_transient=False)
-        line = f"HPUB {subject} {reply} {len(headers)} {size}" if headers else f"PUB {subject} {reply} {size}"
-        self._link.writer.write(b"".join((line.encode(errors="surrogateescape"), b"\r\n", headers, payload, b"\r\n")))
+        self._link.writer.write(encode_publish(subject, payload, reply=reply, headers=headers))
 
     async def flush(self, *, published: str = "") -> None:
         """Return once the server has taken all that was sent. Raise RequestError if it refuses the `published` subject."""
@@ -270,8 +259,8 @@ class Client:
             while line := await link.reader.readline():
                 self._received += 1
                 operation, *arguments = split_line(line)
-                if operation in (b"MSG", b"HMSG"):
-                    await self._read_message(link, operation, arguments)
+                if operation in MESSAGE_OPERATIONS:
+                    await self._read_message(link, parse_message_line(operation, arguments))
                 elif operation == b"PING":
                     link.writer.write(b"PONG\r\n")
                 elif operation == b"PONG" and self._flushes:
@@ -286,13 +275,11 @@ class Client:
             cause = f"the connection was lost ({error})"
         self.close(RequestError(cause))
 
-    async def _read_message(self, link: Link, operation: bytes, arguments: list[bytes]) -> None:
-        line = parse_message_line(operation, arguments)
-        body = await link.reader.readexactly(line.total_bytes + 2)
-        subject, reply = (text.decode(errors="surrogateescape") for text in (line.subject, line.reply))
-        key = subject if arguments[1] == _REPLIES_SID else arguments[1].decode()
+    async def _read_message(self, link: Link, line: MessageLine) -> None:
+        message = line.to_message(await link.reader.readexactly(line.following_bytes))
+        key = message.subject if line.sid == _REPLIES_SID else line.sid.decode()
         if (inbox := self._inboxes.get(key)) is not None:
-            inbox.put(Message(subject, reply, body[: line.header_bytes], body[line.header_bytes : -2]))
+            inbox.put(message)
 
     def _on_error(self, text: str) -> None:
         """Fail what a permission forbids, instead of letting it time out."""

@@ -20,7 +20,7 @@ from services.monitor.system.link import Link
 from services.monitor.system.raw_json import indent_json
 from services.monitor.web.endpoints import ENDPOINTS
 from services.monitor.web.query import QueryError
-from services.resolver.parser import Message, MessageParser
+from services.resolver.parser import MessageParser
 from services.router.monitoring.pages import accstatz, connz, subsz
 from services.router.monitoring.routers.merge import MergedRequest
 from services.router.mqtt.errors import StoreError
@@ -34,6 +34,7 @@ from services.shared.engine.native import ForwardingEngine, MqttEngine
 from services.shared.system.known_servers import parse_sender
 from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
 from services.shared.system.server_info import ServerInfo
+from services.shared.wire.client_protocol import Message
 from services.shared.wire.json_text import encode_json
 from tests.fuzz.engine import IDENTITY
 from tests.fuzz.keys import encode

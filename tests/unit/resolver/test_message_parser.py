@@ -6,16 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.resolver.parser import Message, MessageParser
+from services.resolver.parser import MessageParser
+from services.shared.wire.client_protocol import Message
 
 HEADERS, NO_RESPONDERS = b"NATS/1.0\r\n\r\n", b"NATS/1.0 503\r\n\r\n"
 SENT = [
-    (b"MSG a 1 2\r\nhi\r\n", Message(subject="a", reply="", body=b"hi")),
-    (b"MSG a 12 r.1 0\r\n\r\n", Message(subject="a", reply="r.1", body=b"")),
-    (b"MSG a\x0bb 1 r\x0c1 0\r\n\r\n", Message(subject="a\x0bb", reply="r\x0c1", body=b"")),
+    (b"MSG a 1 2\r\nhi\r\n", Message("a", "", headers=b"", payload=b"hi")),
+    (b"MSG a 12 r.1 0\r\n\r\n", Message("a", "r.1", headers=b"", payload=b"")),
+    (b"MSG a\x0bb 1 r\x0c1 0\r\n\r\n", Message("a\x0bb", "r\x0c1", headers=b"", payload=b"")),
+    (b"MSG a\xff 1 r\xff 0\r\n\r\n", Message("a\ufffd", "r\udcff", headers=b"", payload=b"")),
     (b"PING\r\n", None),
-    (b"HMSG b 3 r 12 14\r\n" + HEADERS + b"\r\n\r\n", Message(subject="b", reply="r", headers=HEADERS, body=b"\r\n")),
-    (b"HMSG i 4 16 16\r\n" + NO_RESPONDERS + b"\r\n", Message(subject="i", reply="", headers=NO_RESPONDERS, body=b"")),
+    (b"HMSG b 3 r 12 14\r\n" + HEADERS + b"\r\n\r\n", Message("b", "r", headers=HEADERS, payload=b"\r\n")),
+    (b"HMSG i 4 16 16\r\n" + NO_RESPONDERS + b"\r\n", Message("i", "", headers=NO_RESPONDERS, payload=b"")),
     (b"PONG\r\n", None),
 ]
 

@@ -21,12 +21,12 @@ from services.monitor.console.login.payloads import (
     to_bytes,
 )
 from services.monitor.console.login.requests import Change, Outcome, Request, Response, check_filter
-from services.shared.client import client as core
-from services.shared.client.client import Client, RequestError
+from services.shared.client.client import Client, Inbox, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import StoredMessage
 from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.wire import client_protocol as core
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 WATCH_MESSAGES_MAX: Final = 50
@@ -97,7 +97,7 @@ class Publish(_Outgoing, frozen=True, tag="publish"):
         return None
 
 
-async def _receive_ack(inbox: core.Inbox) -> bytes:
+async def _receive_ack(inbox: Inbox) -> bytes:
     """Pass over the replies of ordinary subscribers."""
     while not (reply := await inbox.next()).status.startswith("503"):
         with suppress(InvalidJsonError):
@@ -138,7 +138,7 @@ class Watch:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._scope = ExitStack()
-        self._inbox: core.Inbox | None = None
+        self._inbox: Inbox | None = None
         self._limit = 0
         self._expiry: asyncio.TimerHandle | None = None
 
@@ -161,7 +161,7 @@ class Watch:
             self._start(subject)
         return Watched([_describe_core(each) for each in messages], has_skipped)
 
-    def _start(self, subject: str) -> core.Inbox:
+    def _start(self, subject: str) -> Inbox:
         self._stop()
         self._inbox = self._scope.enter_context(self._client.inbox(timeout_s=0, subject=check_filter(subject)))
         self._limit = WATCH_MESSAGES_MAX

@@ -194,3 +194,17 @@ def test_reply_subject_may_contain_a_vertical_tab() -> None:
         assert await link.request("a", b"", timeout_s=DEADLINE_S) == b"ok"
 
     run(test)
+
+
+def test_error_in_a_handler_fails_only_its_request() -> None:
+    def fail(payload: bytes) -> bool:
+        raise KeyError(payload)
+
+    async def test() -> None:
+        link = Link(FakeRouter(echo).connect)
+        with pytest.raises(KeyError):
+            await link.gather("s", b"", fail, timeout_s=5)
+        assert await link.request("s", b"x", timeout_s=5) == b"s x"
+        await link.close()
+
+    run(test)

@@ -1,0 +1,70 @@
+"""Messages of the NATS client protocol, as the tools, the monitor and the resolver send and receive them (ADR-0050).
+
+Subjects are text in which bytes that are not UTF-8 are surrogate escapes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+MESSAGE_OPERATIONS: Final = (b"MSG", b"HMSG")
+
+
+class Message(NamedTuple):
+    """`headers` is the whole header block, as it was sent."""
+
+    subject: str
+    reply: str
+    headers: bytes
+    payload: bytes
+
+    @property
+    def status(self) -> str:
+        """The code and text in the first line of the headers, such as "404 No Messages", or an empty string."""
+        return self.headers.partition(b"\r\n")[0].removeprefix(b"NATS/1.0").strip().decode(errors="replace")
+
+
+class MessageLine(NamedTuple):
+    """The control line of MSG or HMSG. `total_bytes` includes the headers."""
+
+    subject: bytes
+    sid: bytes
+    reply: bytes
+    header_bytes: int
+    total_bytes: int
+
+    @property
+    def following_bytes(self) -> int:
+        """How many bytes after this line belong to the message, including its final CRLF."""
+        return self.total_bytes + 2
+
+    def to_message(self, following: bytes) -> Message:
+        subject, reply = self.subject.decode(errors="surrogateescape"), self.reply.decode(errors="surrogateescape")
+        return Message(subject, reply, following[: self.header_bytes], following[self.header_bytes : self.total_bytes])
+
+
+def split_line(line: bytes) -> list[bytes]:
+    """Split a control line at its spaces. A subject may contain other characters that `bytes.split` splits at."""
+    return [word for word in line.rstrip(b"\r\n").split(b" ") if word]
+
+
+def parse_message_line(operation: bytes, arguments: Sequence[bytes]) -> MessageLine:
+    """Parse the arguments of MSG or HMSG. Raise ValueError if they are malformed."""
+    match operation, arguments:
+        case b"MSG", [subject, sid, *reply, total] if len(reply) <= 1:
+            line = MessageLine(subject, sid, b"".join(reply), 0, int(total))
+        case b"HMSG", [subject, sid, *reply, headers, total] if len(reply) <= 1:
+            line = MessageLine(subject, sid, b"".join(reply), int(headers), int(total))
+        case _:
+            raise ValueError(f"a message line has {len(arguments)} arguments")
+    if not 0 <= line.header_bytes <= line.total_bytes:
+        raise ValueError("a message line has invalid sizes")
+    return line
+
+
+def encode_publish(subject: str, payload: bytes, *, reply: str = "", headers: bytes = b"") -> bytes:
+    """Encode PUB, or HPUB if there are headers."""
+    size = len(headers) + len(payload)
+    line = f"HPUB {subject} {reply} {len(headers)} {size}" if headers else f"PUB {subject} {reply} {size}"
+    return b"".join((line.encode(errors="surrogateescape"), b"\r\n", headers, payload, b"\r\n"))
