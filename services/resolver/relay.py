@@ -14,6 +14,7 @@ import msgspec
 import trio
 
 from services.resolver.link import RouterLink
+from services.shared.net.replies import PendingRequests
 from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.wire import internal_subjects as subjects
@@ -34,9 +35,7 @@ class Relay:
         self._on_lookup = on_lookup
         self._on_sync = on_sync
         self._request_ids = itertools.count()
-        self._ack_subject = ""
-        self._acked = trio.Event()
-        self._error = ""
+        self._acks = PendingRequests[Message]()
 
     async def run(self) -> None:
         """Serve until cancelled."""
@@ -52,16 +51,17 @@ class Relay:
 
     async def push(self, tokens: Mapping[str, str]) -> str:
         """Apply JWTs in the running roles and return any error message. Calls must not overlap."""
-        errors = []
         # The router comes last: once it admits an account's clients, JetStream must be ready for them.
-        for role in (JETSTREAM_ROLE, ROUTER_ROLE):
-            self._ack_subject, self._acked = f"{subjects.ACCOUNTS_ACK}.{next(self._request_ids)}", trio.Event()
-            self._error = f"the {role} did not acknowledge within {ACK_TIMEOUT_S:g} s"
-            self._link.publish(subjects.account_updates(role), msgspec.json.encode(tokens), reply=self._ack_subject)
-            with trio.move_on_after(ACK_TIMEOUT_S):
-                await self._acked.wait()
-            errors.append(self._error)
+        errors = [await self._push_to(role, tokens) for role in (JETSTREAM_ROLE, ROUTER_ROLE)]
         return "; ".join(filter(None, errors))
+
+    async def _push_to(self, role: str, tokens: Mapping[str, str]) -> str:
+        reply = f"{subjects.ACCOUNTS_ACK}.{next(self._request_ids)}"
+        with self._acks.expect(reply) as acks, trio.move_on_after(ACK_TIMEOUT_S):
+            self._link.publish(subjects.account_updates(role), msgspec.json.encode(tokens), reply=reply)
+            # "No responders" counts as success: that role synchronizes when it starts.
+            return (await acks.next()).payload.decode(errors="replace")
+        return f"the {role} did not acknowledge within {ACK_TIMEOUT_S:g} s"
 
     async def _on_messages(self, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -69,10 +69,8 @@ class Relay:
                 self._on_lookup(message.payload.decode(errors="replace"))
             elif message.subject == subjects.ACCOUNTS_SYNC:
                 self._synchronize(message.payload)
-            elif message.subject == self._ack_subject:
-                # "No responders" counts as success: that role synchronizes when it starts.
-                self._error = message.payload.decode(errors="replace")
-                self._acked.set()
+            else:
+                self._acks.deliver(message.subject, message)
 
     def _synchronize(self, request: bytes) -> None:
         try:

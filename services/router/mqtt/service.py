@@ -25,6 +25,7 @@ from services.shared.engine.events import Delivery, MqttStep
 from services.shared.engine.messages import Message
 from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
 from services.shared.engine.native import MqttEngine
+from services.shared.net.replies import PendingRequests
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -51,7 +52,7 @@ class MqttService:
         self._engine = MqttEngine(core.engine)
         self._accounts: dict[int, Account] = {}
         self._connections: dict[int, Connection] = {}
-        self._wills: dict[int, trio.MemorySendChannel[str]] = {}
+        self._wills = PendingRequests[str]()
         self._context = Context(
             engine=core.engine,
             mqtt=self._engine,
@@ -89,10 +90,9 @@ class MqttService:
 
     def on_event(self, step: MqttStep) -> None:
         cid, event = step.cid, step.event
-        if isinstance(event, SessionEnded) and (outcome := self._wills.pop(cid, None)) is not None:
-            outcome.send_nowait(event.failure)
-            return
-        if isinstance(event, SessionRequested):
+        if isinstance(event, SessionEnded):
+            self._wills.deliver(cid, event.failure)  # a will is published as a session that has no connection
+        elif isinstance(event, SessionRequested):
             account = self._accounts.get(event.account) or self._add_account(event.account)
             self._connections[cid] = Connection(self._context, account, cid=cid, client_id=event.request.client_id)
         if (connection := self._connections.get(cid)) is not None:  # None if its first event failed
@@ -150,9 +150,10 @@ class MqttService:
 
     async def _publish_will(self, account: int, state: State) -> None:
         cid = self._core.engine.next_cid()
-        self._wills[cid], outcome = trio.open_memory_channel[str](1)
-        self._engine.publish_will(cid, account=account, will_id=state.will_id, will=state.will)
-        if failure := await outcome.receive():
+        with self._wills.expect(cid) as outcome:
+            self._engine.publish_will(cid, account=account, will_id=state.will_id, will=state.will)
+            failure = await outcome.next()
+        if failure:
             self._core.log.error(f"Cannot publish the will of MQTT client {quote(state.client_id)}: {failure}")
 
     def _on_eviction(self, account: Account, request: Delivery) -> None:

@@ -22,6 +22,7 @@ from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import RAW_BYTES, KeyKind, generate, public_key
+from services.shared.net.replies import PendingRequests
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.quote import quote
@@ -37,7 +38,7 @@ _TOKEN_BYTES: Final = 12
 
 
 class _AccountQueue:
-    """The logins that wait for the service of one account. `waiting` is keyed by reply subject.
+    """The logins that wait for the service of one account. `replies` is keyed by reply subject.
 
     The locks admit one login to the cryptography per scheduler pass, so that other work runs during a burst.
     """
@@ -46,7 +47,7 @@ class _AccountQueue:
         self.account = account
         self.inbox = INBOX_PREFIX + os.urandom(_TOKEN_BYTES).hex()
         self.pending = 0
-        self.waiting: dict[bytes, trio.MemorySendChannel[bytes]] = {}
+        self.replies = PendingRequests[bytes]()
         self.signing = trio.Lock()
         self.verifying = trio.Lock()
 
@@ -82,9 +83,7 @@ class CalloutRequests:
         """Pass a reply to its login. Return False if the message is for another subscription."""
         if event.tag < CALLOUT_TAGS or (queue := self._queues.get(event.tag - CALLOUT_TAGS)) is None:
             return False
-        waiting = queue.waiting.pop(event.subject, None)
-        if waiting is not None:
-            waiting.send_nowait(event.payload)
+        queue.replies.deliver(event.subject, event.payload)
         return True
 
     async def _ask(self, login: Delegate, queue: _AccountQueue) -> Authorized | Rejected:
@@ -94,16 +93,13 @@ class CalloutRequests:
         try:
             async with queue.signing:
                 request = self._send(login, account=queue.account, inbox=inbox)
-                queue.waiting[inbox], replies = trio.open_memory_channel[bytes](1)
-            with trio.fail_after(login.timeout_ns / 1e9):
-                reply = await replies.receive()
+            with queue.replies.expect(inbox) as replies, trio.fail_after(login.timeout_ns / 1e9):
+                reply = await replies.next()
         except NkeyError as error:
             return refuse(login, f"Error encrypting auth request claim on account {quote(login.account)}: {error}")
         except trio.TooSlowError:
             text = f"Authorization callout response not received in time on account {quote(login.account)}"
             return replace(refuse(login, text), event_reason="")
-        finally:
-            queue.waiting.pop(inbox, None)
         async with queue.verifying:
             result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
         if isinstance(result, NeedsAccount):
