@@ -12,9 +12,9 @@ from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
 from services.jetstream_node.schema.stream_config import Placement, StreamConfig
-from services.jetstream_node.streams.subjects import short_hash
 from services.shared.engine.operations import FollowerStatus, RaftStatus
 from services.shared.system.jetstream_status import ApiBacklog, CatchUp, MetaClusterInfo, MetaSnapshot, PeerInfo
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
 _STORAGE_CODES: Final = {"file": "F", "memory": "M"}

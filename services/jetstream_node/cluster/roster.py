@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.streams.subjects import short_hash
+from services.shared.wire.base62 import short_hash
 
 OFFLINE_AFTER_NS: Final = 5_000_000_000
 """A node is considered offline after this long without an announcement."""

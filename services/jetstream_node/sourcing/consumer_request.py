@@ -12,7 +12,8 @@ from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.identity import build_identity_header
 from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.subjects import API_PREFIX, short_hash
+from services.jetstream_node.streams.subjects import API_PREFIX
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.times import rfc3339

@@ -12,7 +12,7 @@ from typing import Final
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.subjects import short_hash
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 
 UNKNOWN: Final = "unknown"

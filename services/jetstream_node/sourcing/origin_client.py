@@ -18,9 +18,9 @@ from services.jetstream_node.sourcing.consumer_request import (
 from services.jetstream_node.sourcing.divergence import mark_mirror
 from services.jetstream_node.sourcing.identity import build_identity_header, parse_identity
 from services.jetstream_node.streams.registry import Account, Stream
-from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.transport.requester import Requester, generate_token
 from services.shared.engine.queries import SourceView
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 

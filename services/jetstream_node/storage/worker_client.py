@@ -16,7 +16,6 @@ from services.jetstream_node.meta.state_machine import AssignmentChange, StreamA
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.staging import encode_engine_config
-from services.jetstream_node.streams.subjects import short_hash
 from services.shared.engine import operations
 from services.shared.engine.commands import Command
 from services.shared.engine.messages import Subscription
@@ -49,6 +48,7 @@ from services.shared.engine.stream_events import (
 from services.shared.net.replies import PendingRequests
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.go_json.encoding import to_json
 
 EVENTS_MAX: Final = 512

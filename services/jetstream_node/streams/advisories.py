@@ -8,10 +8,10 @@ from typing import Final
 from msgspec import Struct
 
 from services.jetstream_node.schema.info import ClusterInfo
-from services.jetstream_node.streams.subjects import short_hash
 from services.shared.engine.commands import SequenceRange
 from services.shared.engine.stream_events import Notification
 from services.shared.system.jetstream_status import MetaClusterInfo, PeerInfo
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.json_text import encode_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
@@ -10,18 +9,11 @@ from typing import Final
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.messages import ACK, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
+from services.shared.wire.base62 import short_hash
 
 API_PREFIX: Final = "$JS.API."
-_ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-_CHARACTER_OF_BYTE: Final = (_ALPHABET * 5)[:256].encode()
-_HASH_BYTES: Final = 8
 SUBJECT_BYTES_MAX: Final = 16 << 10
 """Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
-
-
-def short_hash(text: str) -> str:
-    """Return the eight-character hash that abbreviates peer, account and stream names."""
-    return hashlib.sha256(text.encode()).digest()[:_HASH_BYTES].translate(_CHARACTER_OF_BYTE).decode()
 
 
 _hash_account: Final = lru_cache(1024)(short_hash)

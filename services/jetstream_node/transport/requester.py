@@ -14,10 +14,9 @@ from services.jetstream_node.transport.tags import RESPONSE_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message, Subscription
 from services.shared.net.replies import PendingRequests, Replies
+from services.shared.wire.base62 import to_base62
 
 _INBOX_PREFIX: Final = "$JSC.R."
-_ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-_CHARACTER_OF_BYTE: Final = (_ALPHABET * 5)[:256].encode()
 _TOKEN_CHARS: Final = 8
 NUID_CHARS: Final = 22
 LIVENESS_CHECK_S: Final = 0.2
@@ -105,4 +104,4 @@ class Requester:
 
 def generate_token(length: int = _TOKEN_CHARS) -> str:
     """Return a random subject token."""
-    return random.getrandbits(8 * length).to_bytes(length).translate(_CHARACTER_OF_BYTE).decode()
+    return to_base62(random.randbytes(length))

@@ -13,6 +13,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine, Imports
 from services.shared.engine.rule_specs import LatencySpec, ServiceImportSpec, StreamImportSpec
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.base62 import short_hash
 
 if TYPE_CHECKING:
     from services.shared.config.options.imports_exports import ServiceLatency
@@ -147,6 +148,6 @@ def _label(subject: str, exporter: str) -> str:
 def _latency_rule(latency: ServiceLatency | None, server_name: str) -> LatencySpec | None:
     if latency is None:
         return None
-    from services.shared.cluster.reply_hashes import server_hash  # Lazy import.
-
-    return LatencySpec(latency.results.encode(), latency.sampling or "headers", b".%b.T" % server_hash(server_name))
+    return LatencySpec(
+        latency.results.encode(), latency.sampling or "headers", f".{short_hash(server_name)}.T".encode()
+    )

@@ -20,10 +20,10 @@ from services.router.system.client import SystemClient
 from services.router.system.peer_requests import PeerRequests
 from services.router.system.service_latency import STATUS_OK, Measurement, encode_metric
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.cluster.reply_hashes import server_hash
 from services.shared.engine.events import LatencySampled, Outcome, RemoteRequestAnswered, Responder
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import parse_json
 
@@ -100,7 +100,7 @@ class LatencyReporter:
         """Receive other servers' halves from now on."""
         if self._peers is not None and not self._is_listening:
             self._is_listening = True
-            self._peers.subscribe(SUBJECT_PREFIX + server_hash(self._server_name).decode(), self._on_remote_half)
+            self._peers.subscribe(SUBJECT_PREFIX + short_hash(self._server_name), self._on_remote_half)
 
     def on_sampled(self, event: LatencySampled) -> None:
         """Handle the end of a tracked request that entered at this router."""

@@ -40,6 +40,7 @@ from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient
 from services.shared.system.jetstream_status import parse_jetstream_summary
 from services.shared.system.server_info import ServerBlock, server_info
 from services.shared.telemetry.boundary import Boundary
+from services.shared.wire.base62 import to_base62
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import encode_json
 
@@ -57,7 +58,6 @@ if TYPE_CHECKING:
     from services.shared.system.requests import Requester
 
 
-_ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _ID_CHARS = 22
 _JETSTREAM_STATS_TAG = (1 << 15) - 1
 """Subscription tag for statistics published by this node's JetStream role."""
@@ -509,4 +509,4 @@ def _may_have_servers(options: Options) -> bool:
 
 def unique_id() -> str:
     """Generate a random event ID."""
-    return "".join(random.choices(_ID_DIGITS, k=_ID_CHARS))
+    return to_base62(random.randbytes(_ID_CHARS))

@@ -1,27 +1,17 @@
-"""Cluster and server hashes in the reply subjects of gateways and latency tracking."""
+"""Cluster and server hashes in the reply subjects of gateways."""
 
 from __future__ import annotations
 
-import hashlib
 from typing import Final
 
-_DIGITS: Final = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+from services.shared.wire.base62 import short_hash
+
 _CHARS: Final = 6
-_SERVER_CHARS: Final = 8
 
 
 def reply_hash(name: str) -> bytes:
     """Hash a cluster name or server ID."""
-    return _hash(name, _CHARS)
-
-
-def server_hash(server_name: str) -> bytes:
-    """Return the hash under which a server receives latency measurements."""
-    return _hash(server_name, _SERVER_CHARS)
-
-
-def _hash(name: str, chars: int) -> bytes:
-    return bytes(_DIGITS[byte % len(_DIGITS)] for byte in hashlib.sha256(name.encode()).digest()[:chars])
+    return short_hash(name, chars=_CHARS).encode()
 
 
 def gateway_reply_prefix(*, cluster: str, server_id: str) -> bytes:

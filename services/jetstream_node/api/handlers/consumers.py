@@ -27,13 +27,13 @@ from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.engine import commands, queries
 from services.shared.engine.commands import PauseResult
 from services.shared.engine.operations import GroupStatus
 from services.shared.engine.queries import ConsumerView
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME

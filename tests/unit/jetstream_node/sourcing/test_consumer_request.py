@@ -14,9 +14,9 @@ from services.jetstream_node.sourcing.consumer_request import build_consumer_req
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle
 from services.jetstream_node.streams.sources import keep_encoding, list_sources
-from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.streams.validation import normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.base62 import short_hash
 from services.shared.wire.go_json.decoding import from_json
 
 

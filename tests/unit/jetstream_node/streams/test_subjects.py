@@ -6,17 +6,13 @@ from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
-from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions, short_hash
+from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
 from services.shared.engine.messages import Subscription
 from services.shared.wire.go_json.decoding import from_json
 
 ACCOUNT = Account("$G", 3, is_system=False, limits=None)
 CONFIG = StreamConfig(name="S", subjects=["a", "b.>"], allow_direct=True)
 STREAM = Stream(StreamAssignment(account="A", group=2, config=CONFIG, created="t"))
-
-
-def test_short_hash_matches_nats_server() -> None:
-    assert (short_hash("n2"), short_hash("$G")) == ("44jzkV9D", "szMpdrwD")
 
 
 def test_stream_subscriptions() -> None:
