@@ -16,7 +16,7 @@ from services.resolver.store import ClaimsStore, StoreFullError
 from services.shared.config.jwt.account_claims import build_account_options
 from services.shared.config.jwt.active_accounts import cache_parsed
 from services.shared.config.options.operators import OperatorOptions
-from services.shared.identity.errors import ClaimsError
+from services.shared.identity.errors import SUPERSEDED, ClaimsError
 from services.shared.identity.jwt_validation import ANY_KIND, Claims, get_strings, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.system.server_info import ServerBlock
@@ -25,7 +25,6 @@ from services.shared.wire.json_text import encode_json
 STATUS_OK: Final = 200
 STATUS_ERROR: Final = 500
 UNKNOWN_ACCOUNT: Final = "n/a"
-SUPERSEDED: Final = "a more recently issued JWT is stored"
 
 
 class ClaimsResult(Struct, frozen=True, kw_only=True):

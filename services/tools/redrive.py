@@ -6,7 +6,6 @@ import argparse
 import asyncio
 import os
 
-from services.jetstream_node.consumers.dead_letters import CAUSES
 from services.shared.client.client import connect
 from services.shared.client.jetstream import JetStream
 from services.shared.client.redrive.letters import Selection
@@ -16,6 +15,7 @@ from services.shared.client.settings import add_connection_options, resolve_sett
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
 from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.metadata_keys import CAUSES
 from services.tools.command import progress, run_command
 
 

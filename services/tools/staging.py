@@ -11,8 +11,7 @@ from typing import Final
 import msgspec
 
 from services.jetstream_node.api.handlers.fragments import Fragment
-from services.jetstream_node.api.handlers.stream_import import ImportBatch
-from services.jetstream_node.backup.consumers import (
+from services.shared.backup.consumers import (
     PARTS_FORMAT,
     ConsumerState,
     SavedConsumer,
@@ -20,12 +19,13 @@ from services.jetstream_node.backup.consumers import (
     decode_saved_consumer,
     iter_parts,
 )
-from services.jetstream_node.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, PlanRequest, Staging
-from services.jetstream_node.backup.reader import Batch
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, PlanRequest, Staging
+from services.shared.backup.reader import Batch
+from services.shared.backup.requests import ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState, retry
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.metadata_keys import STAGED_KEY
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512
 CONSUMERS_PER_BATCH: Final = 16

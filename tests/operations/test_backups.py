@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from services.jetstream_node.api.handlers.fragments import Fragment
-from services.jetstream_node.backup.archive import END, MAGIC, encode_entry
-from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.archive import END, MAGIC, encode_entry
+from services.shared.backup.reader import StreamBounds, open_backup, split_batches
 from services.shared.engine.native import S2Session
+from services.shared.wire.metadata_keys import STAGED_KEY
 from tests.durability.operated import OperatedCluster
 from tests.kit.jetstream import jetstream_client
 from tests.kit.tools import Tool

@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from services.jetstream_node.api.handlers.fragments import Fragment
-from services.jetstream_node.api.handlers.stream_import import ImportBatch
-from services.jetstream_node.backup.archive import encode_entry
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.archive import encode_entry
+from services.shared.backup.requests import ImportBatch
+from services.shared.wire.metadata_keys import STAGED_KEY
 from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.durability.operated import OperatedCluster, try_request
 from tests.faults.lengths import is_long_run

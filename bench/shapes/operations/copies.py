@@ -16,9 +16,8 @@ from bench.shapes.operations.operation import Effect, Operation, Trial
 from bench.shapes.shapes import STREAM
 from bench.shapes.stream import PAYLOAD
 from services.jetstream_node.api.handlers.fragments import Fragment
-from services.jetstream_node.api.handlers.stream_export import Piece
-from services.jetstream_node.api.handlers.stream_import import ImportBatch
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.requests import ImportBatch, Piece
+from services.shared.wire.metadata_keys import STAGED_KEY
 
 _COPY = "COPY"
 _CHUNK_BYTES = 512 * 1024

@@ -10,6 +10,7 @@ from services.jetstream_node.schema.stream_config import StreamConfig, StreamSou
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import format_label
+from services.shared.backup.requests import HEADROOM_BYTES
 from services.shared.engine import commands
 from services.shared.engine.archives import Summary
 from services.shared.engine.commands import LoadResult, SequenceRange, SourcePosition
@@ -17,7 +18,6 @@ from services.shared.engine.native import summarize_entries
 from services.shared.engine.operations import Restore
 from services.shared.wire.jetstream_errors import ErrorCode
 
-HEADROOM_BYTES: Final = 8 << 20
 MESSAGES_MAX: Final = 200_000
 """Maximum number of messages per batch. A small message is several times larger in the WAL than in an archive."""
 

@@ -10,11 +10,9 @@ from typing import IO, Final
 import msgspec
 import trio
 
-from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumer_reader import read_saved_consumers
-from services.jetstream_node.backup.consumers import SavedConsumer, SplitConsumer, encode_archive_head
+from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
-from services.jetstream_node.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.advisories import ClientInfo, backup_event
@@ -23,6 +21,9 @@ from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
 from services.jetstream_node.transport.tags import BACKUP_TAG
+from services.shared.backup.archive import END, encode_entry
+from services.shared.backup.consumers import SavedConsumer, SplitConsumer
+from services.shared.backup.reader import Backup, StreamBounds, open_backup, split_batches
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Subscription
 from services.shared.engine.native import S2Session

@@ -12,7 +12,7 @@ from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.stored_sizes import StoredSizes
 from services.jetstream_node.meta.entries import Voter
-from services.jetstream_node.meta.node_loads import NodeLoads
+from services.jetstream_node.meta.node_loads import NodeLoads, record_stream
 from services.jetstream_node.meta.placement import Candidate, available_bytes, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
@@ -170,7 +170,7 @@ class PeerSelector:
         node = self._machine.nodes[node_id]
         load = self._machine.loads.total_with(self.pending, node_id)
         if own is not None and node_id in own.peers:
-            load.record(own.config, -1)
+            record_stream(load, own.config, -1)
         # The limits of the node and of the meta leader both apply, but neither evicts a replica.
         limits = self._nodes.local.max_ha_assets, self._nodes.peers().get(node_id, self._nodes.local).max_ha_assets
         is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from services.jetstream_node.schema.config import NAME_CHARS_MAX
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.metadata_keys import CAUSES_KEY, TARGET_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.metadata_keys import CAUSES, CAUSES_KEY, TARGET_KEY
 from services.shared.wire.quote import quote
-
-CAUSES: Final = ("max_deliver", "terminated")
 
 
 def invalid_setting(text: str) -> ApiError:

@@ -7,7 +7,7 @@ from typing import Final
 
 from services.jetstream_node.consumers.dead_letters import invalid_setting
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.metadata_keys import ORDER_KEY
+from services.shared.wire.metadata_keys import ORDER_KEY
 from services.shared.wire.quote import quote
 
 TOKENS_MAX: Final = 16

@@ -7,9 +7,9 @@ from typing import Final
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.metadata_keys import ORDER_KEY, SYNC_INTERVAL_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.metadata_keys import ORDER_KEY, SYNC_INTERVAL_KEY
 
 BACKUP_TIMES_FORMAT: Final = 9
 """The first stored format in which the meta state has the times of backups."""

@@ -5,32 +5,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from msgspec import Struct
-from msgspec.structs import astuple
-
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.backup.plans import NodeLoad
 
 
-class NodeLoad(Struct):
-    """A node's streams, how many of them are replicated, and the bytes that they reserve."""
-
-    streams: int = 0
-    ha_assets: int = 0
-    memory_bytes: int = 0
-    file_bytes: int = 0
-
-    def record(self, config: StreamConfig, sign: int) -> None:
-        """Add a stream if `sign` is 1, and subtract it if `sign` is -1."""
-        self.streams += sign
-        self.ha_assets += sign * (config.num_replicas > 1)
-        if config.storage == "memory":
-            self.memory_bytes += sign * max(config.max_bytes, 0)
-        else:
-            self.file_bytes += sign * max(config.max_bytes, 0)
-
-    def at_least(self, other: NodeLoad) -> NodeLoad:
-        """Return the larger of each pair of numbers."""
-        return NodeLoad(*map(max, astuple(self), astuple(other)))
+def record_stream(load: NodeLoad, config: StreamConfig, sign: int) -> None:
+    """Add a stream if `sign` is 1, and subtract it if `sign` is -1."""
+    load.streams += sign
+    load.ha_assets += sign * (config.num_replicas > 1)
+    if config.storage == "memory":
+        load.memory_bytes += sign * max(config.max_bytes, 0)
+    else:
+        load.file_bytes += sign * max(config.max_bytes, 0)
 
 
 class NodeLoads:
@@ -44,7 +30,7 @@ class NodeLoads:
     def record(self, config: StreamConfig, peers: Iterable[int], sign: int) -> None:
         """Add a stream to its `peers` if `sign` is 1, and subtract it if `sign` is -1."""
         for node_id in peers:
-            self._by_node[node_id].record(config, sign)
+            record_stream(self._by_node[node_id], config, sign)
 
     def get(self, node_id: int) -> NodeLoad:
         return self._by_node[node_id]

@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import ErrorInfo
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
-
-
-class ErrorInfo(Struct, frozen=True):
-    code: int
-    err_code: int
-    description: str
 
 
 class ApiError(Exception):

@@ -10,7 +10,7 @@ import trio
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.schema.decoding import decode_source
-from services.jetstream_node.schema.errors import ApiError, ErrorInfo, as_api_error
+from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
 from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.divergence import HistoryChange, describe_difference, mark_mirror
@@ -26,6 +26,7 @@ from services.shared.system.harms import HarmCounts
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import ErrorInfo
 
 REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""

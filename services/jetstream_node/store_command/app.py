@@ -13,11 +13,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.jetstream_node.backup.archive import END
 from services.jetstream_node.backup.consumers import encode_archive_head, encode_saved_consumers
 from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
+from services.shared.backup.archive import END
 from services.shared.config.errors import ConfigError
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.syntax.parser import parse

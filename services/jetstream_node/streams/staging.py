@@ -6,22 +6,14 @@ publishes, delivers nothing, follows no source and runs no timers.
 
 from __future__ import annotations
 
-import hashlib
-import re
-from typing import Final
-
 from msgspec.structs import replace
 
 from services.jetstream_node.schema.decoding import decode_stream_config
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.backup.plans import name_replacement
 from services.shared.engine.documents import StreamConfigJson
 from services.shared.wire.go_json.encoding import encode_struct
-
-REPLACEMENT_FORMAT: Final = 9
-"""The first stored format in which a stream can be staged beside the one that it replaces."""
-_NAME_BYTES_KEPT: Final = 200
-_REPLACEMENT_NAME: Final = re.compile(r"restoring-[0-9a-f]{16}-")
+from services.shared.wire.metadata_keys import STAGED_KEY
 
 
 def is_staged(config: StreamConfig) -> bool:
@@ -35,16 +27,6 @@ def add_marker(config: StreamConfig, marker: str) -> StreamConfig:
 
 def remove_marker(config: StreamConfig) -> StreamConfig:
     return replace(config, metadata={key: text for key, text in config.metadata.items() if key != STAGED_KEY})
-
-
-def name_replacement(name: str) -> str:
-    """Return the temporary name of a stream's replacement. It does not start like the name of a bucket."""
-    encoded = name.encode()
-    return f"restoring-{hashlib.sha256(encoded).hexdigest()[:16]}-{encoded[:_NAME_BYTES_KEPT].decode(errors='ignore')}"
-
-
-def is_replacement_name(name: str) -> bool:
-    return _REPLACEMENT_NAME.match(name) is not None
 
 
 def build_replacement_config(config: StreamConfig) -> StreamConfig:

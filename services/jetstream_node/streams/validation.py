@@ -15,7 +15,6 @@ from services.jetstream_node.schema.config import (
     with_api_level,
 )
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
 from services.jetstream_node.schema.stream_config import StreamConfig, SubjectTransformConfig
 from services.jetstream_node.streams.guarantees import check_guarantees
 from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
@@ -34,6 +33,7 @@ from services.shared.subjects.transform import find_transform_error, local_filte
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import is_valid_name
+from services.shared.wire.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 

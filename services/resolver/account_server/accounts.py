@@ -6,11 +6,11 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
-from services.resolver.claims_handler import SUPERSEDED, ClaimsHandler
+from services.resolver.claims_handler import ClaimsHandler
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
 from services.resolver.store import ClaimsStore
-from services.shared.identity.errors import ClaimsError
+from services.shared.identity.errors import SUPERSEDED, ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+SUPERSEDED: Final = "a more recently issued JWT is stored"
+"""The reason for which a resolver refuses an older JWT. `natsfleet restore` recognizes it."""
+
 
 class IdentityError(ValueError):
     """Base class of identity errors."""

@@ -19,6 +19,14 @@ class SequencePair(msgspec.Struct, frozen=True):
     stream_seq: Sequence = 0
 
 
+class ErrorInfo(msgspec.Struct, frozen=True):
+    """The `error` object of a response."""
+
+    code: int
+    err_code: int
+    description: str
+
+
 def is_valid_name(text: str) -> bool:
     """Return whether all characters are allowed in a stream or consumer name. The length is not checked."""
     return not _INVALID_NAME_CHARS.search(text)

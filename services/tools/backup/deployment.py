@@ -7,12 +7,11 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.api.handlers.responses import BackupAccounts
-from services.jetstream_node.api.serving.backup_access import ENDPOINT, UNRESOLVED, account_prefix
-from services.resolver.claims_handler import SUPERSEDED
+from services.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts, account_prefix
 from services.shared.client.client import Client, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream
+from services.shared.identity.errors import SUPERSEDED
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _ACCOUNTS_PER_REPORT: Final = 500

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.stream_export import SEQUENCE_MAX, ExportRequest, Piece
-from services.jetstream_node.backup.consumers import SavedConsumer
+from services.shared.backup.consumers import SavedConsumer
+from services.shared.backup.requests import SEQUENCE_MAX, ExportRequest, Piece
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, retry
 from services.shared.engine.native import SequenceSet

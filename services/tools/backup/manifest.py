@@ -7,7 +7,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from services.jetstream_node.backup.consumers import SavedConsumer
+from services.shared.backup.consumers import SavedConsumer
 from services.shared.engine.native import SequenceSet
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.quote import quote

@@ -10,12 +10,12 @@ import hashlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypedDict
 
-from services.jetstream_node.backup.plans import Activation
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.plans import Activation
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.metadata_keys import STAGED_KEY
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
 from services.tools.backup.planning import list_dead_letter_targets

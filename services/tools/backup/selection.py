@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from services.jetstream_node.backup.consumers import SavedConsumer
+from services.shared.backup.consumers import SavedConsumer
 from services.shared.client.errors import CommandError
 from services.shared.wire.go_json.fields import JsonObject
 from services.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey, printable

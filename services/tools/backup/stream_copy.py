@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.stream_export import SEQUENCE_MAX
+from services.shared.backup.requests import SEQUENCE_MAX
 from services.shared.engine.native import SequenceSet, summarize_entries
 from services.shared.engine.queries import StreamState
 from services.shared.wire.times import rfc3339

@@ -7,15 +7,14 @@ import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, TypedDict
 
-from services.jetstream_node.api.handlers.stream_import import ImportBatch
-from services.jetstream_node.backup.archive import END, encode_entry
-from services.jetstream_node.backup.loader import HEADROOM_BYTES
-from services.jetstream_node.backup.reader import split_batches
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
-from services.jetstream_node.streams.staging import REPLACEMENT_FORMAT
+from services.shared.backup.archive import END, encode_entry
+from services.shared.backup.plans import REPLACEMENT_FORMAT
+from services.shared.backup.reader import split_batches
+from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo
 from services.shared.engine.native import SequenceSet
+from services.shared.wire.metadata_keys import STAGED_KEY
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError
 from services.tools.backup.export import Head, StreamReader

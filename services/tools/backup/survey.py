@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
-from services.jetstream_node.streams.staging import name_replacement
+from services.shared.backup.plans import name_replacement
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo, retry
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.metadata_keys import STAGED_KEY
 from services.tools.backup.selection import MARKER_START
 
 REQUESTS_AT_ONCE: Final = 32

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from services.jetstream_node.api.handlers.responses import BackupAccounts
+from services.shared.backup.requests import BackupAccounts
 from services.shared.client.client import connect
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream

@@ -15,9 +15,9 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from services.jetstream_node.backup.archive import END, encode_entry
-from services.jetstream_node.backup.consumers import SavedConsumer
-from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
+from services.shared.backup.archive import END, encode_entry
+from services.shared.backup.consumers import SavedConsumer
+from services.shared.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
 from services.shared.client.client import Inbox, RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import READER_PREFIX, ApiError, ConsumerInfo, JetStream, StreamInfo

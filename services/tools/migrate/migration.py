@@ -7,11 +7,11 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.backup.plans import PlannedStream, PlanRequest, StreamPlan
-from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
+from services.shared.backup.plans import PlannedStream, PlanRequest, StreamPlan
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze

@@ -6,15 +6,15 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from services.jetstream_node.api.handlers.stream_import import ImportBatch, RemovedRange
-from services.jetstream_node.backup.archive import encode_entry
-from services.jetstream_node.backup.consumers import ConsumerState
-from services.jetstream_node.schema.metadata_keys import ORDER_KEY
+from services.shared.backup.archive import encode_entry
+from services.shared.backup.consumers import ConsumerState
+from services.shared.backup.requests import ImportBatch, RemovedRange
 from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo, StreamState
 from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import SequencePair
+from services.shared.wire.metadata_keys import ORDER_KEY
 from services.tools.command import progress
 from services.tools.migrate.download import download_consumers, download_messages
 from services.tools.staging import define_consumers, load

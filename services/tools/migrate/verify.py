@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypedDict
 
-from services.jetstream_node.backup.reader import Batch
+from services.shared.backup.reader import Batch
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.engine.native import drop_origin_identities, join_entries, summarize_entries
 from services.shared.wire.go_json.fields import JsonObject

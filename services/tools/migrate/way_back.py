@@ -12,13 +12,13 @@ from typing import IO, Final
 
 import msgspec
 
-from services.jetstream_node.backup.reader import rewrite_messages
-from services.jetstream_node.schema.metadata_keys import STAGED_KEY
+from services.shared.backup.reader import rewrite_messages
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import READER_PREFIX, JetStream, StreamInfo
 from services.shared.engine.native import drop_origin_identities
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
+from services.shared.wire.metadata_keys import STAGED_KEY
 from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot

@@ -2,7 +2,7 @@
 
 import json
 
-from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
+from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
 from services.shared.engine.native import S2Session
 from tests.kit.jetstream_clusters import jetstream_cluster
 

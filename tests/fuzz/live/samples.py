@@ -11,13 +11,13 @@ from typing import Final
 import msgspec
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.backup.archive import END, MAGIC, encode_entry
 from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.rpc import messages as rpc
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.backup.archive import END, MAGIC, encode_entry
 from services.shared.engine.operations import META
 from services.shared.wire import internal_subjects
 from services.shared.wire.go_json.encoding import to_json

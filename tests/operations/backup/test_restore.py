@@ -6,7 +6,7 @@ import signal
 import pytest
 import trio
 
-from services.jetstream_node.streams.staging import name_replacement
+from services.shared.backup.plans import name_replacement
 from tests.durability.operated import OperatedCluster
 from tests.durability.test_formats import unpack
 from tests.kit.dead_letters import create_streams, read_payloads, respond

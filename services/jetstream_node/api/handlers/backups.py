@@ -11,16 +11,9 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.request_info import parse_client
-from services.jetstream_node.api.handlers.responses import (
-    BackupAccounts,
-    Failure,
-    RestoreStarted,
-    SnapshotStarted,
-    encode_typed,
-)
+from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.backup.archive import read_entry
-from services.jetstream_node.backup.consumers import PARTS_FORMAT, build_restore_steps, decode_configs
+from services.jetstream_node.backup.consumers import build_restore_steps, decode_configs
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.meta.entries import RecordBackup
 from services.jetstream_node.meta.formats import BACKUP_TIMES_FORMAT
@@ -37,6 +30,9 @@ from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_too_long
+from services.shared.backup.archive import read_entry
+from services.shared.backup.consumers import PARTS_FORMAT
+from services.shared.backup.requests import BackupAccounts
 from services.shared.engine import queries
 from services.shared.engine.queries import StreamState
 from services.shared.process.batches import for_each_batch

@@ -8,11 +8,11 @@ from services.jetstream_node.consumers.dead_letters import check_target, invalid
 from services.jetstream_node.consumers.key_order import check_order_key
 from services.jetstream_node.meta.formats import check_consumer_format, require_format
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.metadata_keys import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.config.units import DurationError, parse_duration_ns
+from services.shared.wire.metadata_keys import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""

@@ -7,9 +7,9 @@ from typing import Final, TypeVar
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from services.jetstream_node.schema.errors import ErrorInfo
 from services.jetstream_node.schema.info import ConsumerInfo, StreamInfo
 from services.shared.engine.queries import StoredMessage, StreamState
+from services.shared.wire.jetstream_values import ErrorInfo
 from services.shared.wire.json_text import encode_json, merge_objects
 
 T = TypeVar("T")
@@ -90,15 +90,6 @@ def paginate(items: Sequence[T], offset: int, *, limit: int) -> tuple[Paging, Se
     """Return the paging fields of a response and the items on the requested page."""
     start = min(max(offset, 0), len(items))
     return Paging(len(items), start, limit), items[start : start + limit]
-
-
-class BackupAccounts(Struct, frozen=True):
-    """The accounts that the sender may back up: its own or, for the system account, all that have streams."""
-
-    accounts: list[str]
-    is_system: bool = False
-    staging_format: int = 0
-    """The stored format that a staged stream would have, or 0 if some node is of a release without `STREAM.PLAN`."""
 
 
 def encode_typed(response_type: str, *parts: Struct | bytes) -> bytes:

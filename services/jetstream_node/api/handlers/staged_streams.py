@@ -11,7 +11,6 @@ from typing import Final
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from services.jetstream_node.api.meta_leader.staging_rules import StagingRules
-from services.jetstream_node.backup.plans import STAGING_HEADER, Activation, Staging
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -19,6 +18,7 @@ from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.staging import build_replacement_config, remove_marker
+from services.shared.backup.plans import STAGING_HEADER, Activation, Staging
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 

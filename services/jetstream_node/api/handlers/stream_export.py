@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
-from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
 from services.jetstream_node.api.handlers.request import Binary, Request
 from services.jetstream_node.backup.consumer_reader import encode_export, read_saved_consumers
-from services.jetstream_node.backup.reader import BATCH_BYTES
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
+from services.shared.backup.reader import BATCH_BYTES
+from services.shared.backup.requests import ExportRequest, Piece
 from services.shared.engine import queries
 from services.shared.engine.operations import Archive, ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
-SEQUENCE_MAX: Final = 1 << 62
 SEQUENCES_PER_PAGE: Final = 1 << 17
 CHECKSUM_READ_BYTES: Final = 256 << 10
 CHECKSUM_READS_MAX: Final = 16
@@ -28,36 +28,6 @@ PIECE_OVERHEAD_BYTES: Final = 128
 HELD_MAX: Final = 16
 """The responses of one account that may be partly fetched. A further one displaces the oldest."""
 HELD_NS: Final = 60_000_000_000
-
-_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
-
-
-class ExportRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The JSON body of a request. A stream with another creation time than `created` counts as missing.
-
-    `state` and `consumers` give JSON with the configuration, the state and, for the latter, all positions. `messages`
-    gives archive entries, and `sequences` an encoded `SequenceSet`, both from the start of `first` to `last`.
-    `checksum` reads such entries too, but gives only their CRC-32 as a decimal number, continued from `crc`. A request
-    with the `token` of a `Piece` fetches that response from `offset` on.
-    """
-
-    view: Literal["state", "consumers", "messages", "checksum", "sequences"]
-    created: str = ""
-    first: _Number = 0
-    last: _Number = SEQUENCE_MAX
-    max_payload: _Number = SEQUENCE_MAX
-    token: _Number = 0
-    offset: _Number = 0
-    crc: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
-
-
-class Piece(msgspec.Struct, frozen=True):
-    """A response in MessagePack, with up to `max_payload` of `total` bytes. Messages continue at `next_seq`, unless 0."""
-
-    token: int
-    total: int
-    next_seq: int
-    data: bytes
 
 
 class _Page(NamedTuple):

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Annotated, NamedTuple
-
-import msgspec
 
 from services.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Empty
 from services.jetstream_node.backup.adaptation import fit_replicas
-from services.jetstream_node.backup.consumers import PARTS_FORMAT, ConsumerState, Part, build_position_step
+from services.jetstream_node.backup.consumers import build_position_step
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.consumers.restored import normalize_restored
 from services.jetstream_node.meta.formats import check_consumer_format, require_format
@@ -23,37 +20,12 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.staging import is_staged
+from services.shared.backup.consumers import PARTS_FORMAT
+from services.shared.backup.requests import ImportBatch
 from services.shared.engine import queries
 from services.shared.engine.commands import EndBatch, LoadResult, Purge, SequenceRange, SourcePosition
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
-
-
-class RemovedRange(NamedTuple):
-    """Stream sequences from `first` to `last`, inclusive."""
-
-    first: int
-    last: int
-
-
-class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Applied in the order of its fields. `entries` are messages in archive encoding. They are refused unless the
-    stream has reached `after_seq`, so a batch can be sent before the previous one is confirmed.
-
-    `definitions` has the JSON configurations of consumers, which replace those of the same names. With a `part`, each
-    position in `consumers` is that part of a large one. `sources` has origin sequences by a source's index. They advance
-    the positions that the messages have set. If a stream that never had a message `was_purged`, it reports sequence 1 as
-    its first.
-    """
-
-    entries: bytes = b""
-    remove: list[RemovedRange] = []
-    definitions: dict[str, bytes] = {}
-    consumers: dict[str, ConsumerState] = {}
-    part: Part = ""
-    sources: dict[int, Annotated[int, msgspec.Meta(ge=0)]] = {}
-    was_purged: bool = False
-    after_seq: int = 0
 
 
 class ImportHandler:

@@ -13,7 +13,6 @@ from services.jetstream_node.api.handlers.rehearsal import Rehearsal
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Empty
 from services.jetstream_node.api.meta_leader.room import NodeSpace
-from services.jetstream_node.backup.plans import PLAN_BYTES_MAX, Plan, PlannedConsumer, PlanRequest, StreamPlan
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.consumers.restored import normalize_restored
@@ -27,7 +26,15 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
-from services.jetstream_node.streams.staging import REPLACEMENT_FORMAT, add_marker
+from services.jetstream_node.streams.staging import add_marker
+from services.shared.backup.plans import (
+    PLAN_BYTES_MAX,
+    REPLACEMENT_FORMAT,
+    Plan,
+    PlannedConsumer,
+    PlanRequest,
+    StreamPlan,
+)
 from services.shared.process.batches import for_each_batch
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote

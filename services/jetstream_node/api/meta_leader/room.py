@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from services.jetstream_node.backup.plans import NodeShare
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account
+from services.shared.backup.plans import NodeShare
 from services.shared.wire.jetstream_errors import ErrorCode
 
 WAL_BYTES_MAX: Final = 256 << 20

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from services.jetstream_node.backup.plans import Staging
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta.entries import CreateStream
 from services.jetstream_node.schema.errors import ApiError
@@ -21,6 +20,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.source_validation import check_no_cycle
 from services.jetstream_node.streams.staging import build_replacement_config, remove_marker
+from services.shared.backup.plans import Staging
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote

@@ -7,34 +7,26 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
-from urllib.parse import quote as escape
 from urllib.parse import unquote
 
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.request_info import is_own_request
-from services.jetstream_node.api.handlers.responses import BackupAccounts
 from services.jetstream_node.api.serving.api_call import ApiCall
 from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry
+from services.shared.backup.requests import ENDPOINT, UNRESOLVED, BackupAccounts
 from services.shared.config.options.node import BackupGrant
 from services.shared.engine.events import Delivery
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 
-ENDPOINT: Final = "ACCOUNT.BACKUP"
 BACKUP_TOKENS: Final = ENDPOINT.split(".")
-UNRESOLVED: Final = "the resolver has not supplied account"
 _FORBIDDEN: Final = 403
-
-
-def account_prefix(account: str) -> str:
-    """Return the tokens that come between the API's prefix and a request for `account`, with their last dot."""
-    return f"{ENDPOINT}.{escape(account, safe='$').replace('.', '%2E')}."
 
 
 class BackupAccess:

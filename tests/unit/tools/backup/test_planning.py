@@ -1,6 +1,6 @@
 """The order of a backup's streams, and the chunks that it writes again."""
 
-from services.jetstream_node.backup.consumers import ConsumerState, SavedConsumer
+from services.shared.backup.consumers import ConsumerState, SavedConsumer
 from services.shared.wire.jetstream_values import SequencePair
 from services.tools.backup.manifest import Chunk, StreamBackup
 from services.tools.backup.planning import SMALL_CHUNKS_MAX, find_rewrites, order_streams

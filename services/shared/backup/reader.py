@@ -13,8 +13,8 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
-from services.jetstream_node.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
+from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
+from services.shared.backup.consumers import SavedConsumer, decode_saved_consumer, decode_state_file
 from services.shared.engine.archives import Summary
 from services.shared.engine.native import FileStoreReader, S2Error, S2Session, summarize_entries
 from services.shared.wire.go_json.fields import JsonObject

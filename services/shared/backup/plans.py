@@ -2,18 +2,37 @@
 
 from __future__ import annotations
 
+import hashlib
+import re
 from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, Struct, field
+from msgspec.structs import astuple
 
-from services.jetstream_node.meta.node_loads import NodeLoad
-from services.jetstream_node.schema.errors import ErrorInfo
+from services.shared.wire.jetstream_values import ErrorInfo
 
 PLAN_BYTES_MAX: Final = 64 << 20
 """Enough for the configurations of about 80,000 streams in one account."""
 STAGING_HEADER: Final = b"Natsfleet-Staging"
+REPLACEMENT_FORMAT: Final = 9
+"""The first stored format in which a stream can be staged beside the one that it replaces."""
+_NAME_BYTES_KEPT: Final = 200
+_REPLACEMENT_NAME: Final = re.compile(r"restoring-[0-9a-f]{16}-")
 
 _Size: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+
+
+class NodeLoad(Struct):
+    """A node's streams, how many of them are replicated, and the bytes that they reserve."""
+
+    streams: int = 0
+    ha_assets: int = 0
+    memory_bytes: int = 0
+    file_bytes: int = 0
+
+    def at_least(self, other: NodeLoad) -> NodeLoad:
+        """Return the larger of each pair of numbers."""
+        return NodeLoad(*map(max, astuple(self), astuple(other)))
 
 
 class NodeShare(Struct):
@@ -87,3 +106,13 @@ class Activation(Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a `STREAM.DELETE` that puts the stream's replacement in its place. That has this creation time."""
 
     replacement_created: str
+
+
+def name_replacement(name: str) -> str:
+    """Return the temporary name of a stream's replacement. It does not start like the name of a bucket."""
+    encoded = name.encode()
+    return f"restoring-{hashlib.sha256(encoded).hexdigest()[:16]}-{encoded[:_NAME_BYTES_KEPT].decode(errors='ignore')}"
+
+
+def is_replacement_name(name: str) -> bool:
+    return _REPLACEMENT_NAME.match(name) is not None

@@ -16,6 +16,9 @@ CAUSES_KEY: Final = "natsfleet.dead_letter.on"
 ORDER_KEY: Final = "natsfleet.order.key"
 DELAY_KEY: Final = "natsfleet.max_delay"
 
+CAUSES: Final = ("max_deliver", "terminated")
+"""The values of `CAUSES_KEY`."""
+
 STREAM_KEYS: Final = (SYNC_INTERVAL_KEY, READS_KEY, STALE_READS_KEY, STAGED_KEY)
 CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY, ORDER_KEY, DELAY_KEY)
 

@@ -1,0 +1,88 @@
+"""The requests and responses of `ACCOUNT.BACKUP`, `STREAM.EXPORT` (ADR-0058) and `STREAM.IMPORT` (ADR-0029)."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+from urllib.parse import quote as escape
+
+import msgspec
+
+from services.shared.backup.consumers import ConsumerState, Part
+
+ENDPOINT: Final = "ACCOUNT.BACKUP"
+"""The system account lists other accounts here, and sends its requests for them below it."""
+UNRESOLVED: Final = "the resolver has not supplied account"
+SEQUENCE_MAX: Final = 1 << 62
+HEADROOM_BYTES: Final = 8 << 20
+"""How far an `ImportBatch` may exceed `max_payload`."""
+
+_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SEQUENCE_MAX)]
+
+
+class BackupAccounts(msgspec.Struct, frozen=True):
+    """The accounts that the sender may back up: its own or, for the system account, all that have streams."""
+
+    accounts: list[str]
+    is_system: bool = False
+    staging_format: int = 0
+    """The stored format that a staged stream would have, or 0 if some node is of a release without `STREAM.PLAN`."""
+
+
+class ExportRequest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The JSON body of `STREAM.EXPORT`. A stream with another creation time than `created` counts as missing.
+
+    `state` and `consumers` give JSON with the configuration, the state and, for the latter, all positions. `messages`
+    gives archive entries, and `sequences` an encoded `SequenceSet`, both from the start of `first` to `last`.
+    `checksum` reads such entries too, but gives only their CRC-32 as a decimal number, continued from `crc`. A request
+    with the `token` of a `Piece` fetches that response from `offset` on.
+    """
+
+    view: Literal["state", "consumers", "messages", "checksum", "sequences"]
+    created: str = ""
+    first: _Number = 0
+    last: _Number = SEQUENCE_MAX
+    max_payload: _Number = SEQUENCE_MAX
+    token: _Number = 0
+    offset: _Number = 0
+    crc: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A response in MessagePack, with up to `max_payload` of `total` bytes. Messages continue at `next_seq`, unless 0."""
+
+    token: int
+    total: int
+    next_seq: int
+    data: bytes
+
+
+class RemovedRange(NamedTuple):
+    """Stream sequences from `first` to `last`, inclusive."""
+
+    first: int
+    last: int
+
+
+class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Applied in the order of its fields. `entries` are messages in archive encoding. They are refused unless the
+    stream has reached `after_seq`, so a batch can be sent before the previous one is confirmed.
+
+    `definitions` has the JSON configurations of consumers, which replace those of the same names. With a `part`, each
+    position in `consumers` is that part of a large one. `sources` has origin sequences by a source's index. They advance
+    the positions that the messages have set. If a stream that never had a message `was_purged`, it reports sequence 1 as
+    its first.
+    """
+
+    entries: bytes = b""
+    remove: list[RemovedRange] = []
+    definitions: dict[str, bytes] = {}
+    consumers: dict[str, ConsumerState] = {}
+    part: Part = ""
+    sources: dict[int, Annotated[int, msgspec.Meta(ge=0)]] = {}
+    was_purged: bool = False
+    after_seq: int = 0
+
+
+def account_prefix(account: str) -> str:
+    """Return the tokens that come between the API's prefix and a request for `account`, with their last dot."""
+    return f"{ENDPOINT}.{escape(account, safe='$').replace('.', '%2E')}."
