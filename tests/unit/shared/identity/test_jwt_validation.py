@@ -145,3 +145,22 @@ def test_issued_jwt_verifies() -> None:
     assert (claims.issuer, claims.subject, claims.audience, claims.nats) == (ACCOUNT.public, USER.public, "N", nats)
     signed, _, signature = token.rpartition(".")
     assert signature == ACCOUNT.sign(signed)
+
+
+@pytest.mark.parametrize("algorithm", ["ed25519", "ed25519-nkey", "ED25519-Nkey"])
+def test_claims_version_selects_the_signed_bytes_under_any_algorithm_name(algorithm: str) -> None:
+    assert verify_jwt(user_jwt(USER, ACCOUNT, header={"typ": "JWT", "alg": algorithm}), "user").version == 2
+
+
+@pytest.mark.parametrize("extra", [{"kid": 1}, {"crit": ["unknown"]}, {"b64": False}])
+def test_header_that_breaks_the_rules_of_jws_is_rejected(extra: dict[str, Any]) -> None:
+    with pytest.raises(ClaimsError, match="signature"):
+        verify_jwt(user_jwt(USER, ACCOUNT, header={"typ": "JWT", "alg": "ed25519-nkey", **extra}), "user")
+
+
+def test_other_spellings_of_a_signature_are_rejected() -> None:
+    """The last character has four unused bits, and padding would make the length a multiple of four."""
+    jwt = user_jwt(USER, ACCOUNT)
+    for spelling in (jwt[:-1] + chr(ord(jwt[-1]) + 1), jwt + "=="):
+        with pytest.raises(ClaimsError, match="signature"):
+            verify_jwt(spelling, "user")
