@@ -13,8 +13,3 @@ _PREFIX: Final = "_GR_."
 def find_client_cluster(reply: bytes, clusters: Iterable[str], *, local: str) -> str:
     """Return the one of `clusters` from which a request crossed a gateway, otherwise `local`."""
     return next((name for name in clusters if reply.startswith(_PREFIX.encode() + reply_hash(name))), local)
-
-
-def strip_gateway_prefix(reply: str) -> str:
-    """Return the reply subject as the nodes in the client's own cluster see it."""
-    return reply.split(".", 3)[-1] if reply.startswith(_PREFIX) else reply

@@ -46,11 +46,6 @@ def unavailable(outcome: str) -> ApiError:
     return ApiError(ErrorCode.UNAVAILABLE, f"{ErrorCode.UNAVAILABLE.description}: {outcome}")
 
 
-def unsupported(feature: str) -> ApiError:
-    """Build the error for a nats-server feature that is not implemented."""
-    return ApiError(ErrorCode.STREAM_CONFIG_INVALID, f"{feature} is not supported yet")
-
-
 def as_api_error(error: Exception, log: Logger, unit: str) -> ApiError:
     """Return an ApiError unchanged. Report any other exception as an internal error in `unit`, and describe it as one."""
     if isinstance(error, ApiError):

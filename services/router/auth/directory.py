@@ -19,7 +19,6 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
 from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
 from services.shared.identity.distinguished_names import DistinguishedName, parse_name
 from services.shared.identity.errors import NameSyntaxError
-from services.shared.identity.passwords import is_bcrypt
 from services.shared.identity.permissions import UNLIMITED, Permissions
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
@@ -38,8 +37,6 @@ SYNTHETIC_SECRET_CHARS: Final = 8
 AUTH_TIMEOUT_NS: Final = 2_000_000_000
 TLS_GRACE_NS: Final = 1_000_000_000
 """The default auth timeout with TLS is the handshake timeout plus this value."""
-
-PLAINTEXT_WARNING: Final = "Plaintext passwords detected, use nkeys or bcrypt"
 
 
 class ListenerKind(Enum):
@@ -175,7 +172,6 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
     headers_supported: bool
     max_payload_bytes: int
     max_subscriptions: int
-    plaintext_passwords: bool
     trusted_proxies: tuple[str, ...] = ()
     operator_mode: bool = False
     has_resolver: bool = False
@@ -230,7 +226,6 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
         headers_supported=not options.no_header_support,
         max_payload_bytes=options.max_payload_bytes,
         max_subscriptions=options.max_subscriptions or UNLIMITED,
-        plaintext_passwords=_has_plaintext(options, configured),
         trusted_proxies=trusted_proxies,
         operator_mode=options.operators.enabled,
         default_sentinel=options.default_sentinel,
@@ -419,12 +414,4 @@ def _validate_no_auth_user(name: str, users: list[User]) -> None:
         raise AuthConfigError(f'no_auth_user: "{name}" present, but users/nkeys are not defined')
     raise AuthConfigError(
         f'no_auth_user: "{name}" not present as user or nkey in authorization block or account configuration'
-    )
-
-
-def _has_plaintext(options: Options, users: list[User]) -> bool:
-    """Return whether to warn about plaintext passwords. Tokens and certificate-only users are ignored."""
-    password = options.authorization.password
-    return bool(password and not is_bcrypt(password)) or any(
-        user.kind is UserKind.PASSWORD and not user.certificate_only and not is_bcrypt(user.secret) for user in users
     )

@@ -6,7 +6,6 @@ import base64
 from typing import Final
 
 NONCE_ENTROPY_BYTES: Final = 11
-NONCE_CHARS: Final = 15
 
 
 def encode_nonce(entropy: bytes) -> bytes:

@@ -74,7 +74,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
         return _SILENT_CLOSE
     if new_user.secret != user.secret or not new_user.allows(before.connection_type):
         return _violation(before)
-    return _keep_user(before, user=user, new_user=new_user, after=after)
+    return _keep_user(before, new_user=new_user, after=after)
 
 
 def _recheck_anonymous(before: Authorized, *, after: AuthDirectory, policy: ListenerPolicy) -> RecheckResult:
@@ -99,10 +99,10 @@ def _recheck_token(before: Authorized, *, user: User, after: AuthDirectory, poli
     single = policy.single
     if single is None or single.kind is not UserKind.TOKEN or single.secret != user.secret:
         return _violation(before)
-    return _keep_user(before, user=user, new_user=single, after=after)
+    return _keep_user(before, new_user=single, after=after)
 
 
-def _keep_user(before: Authorized, *, user: User, new_user: User, after: AuthDirectory) -> RecheckResult:
+def _keep_user(before: Authorized, *, new_user: User, after: AuthDirectory) -> RecheckResult:
     if new_user.proxy_required and not before.proxy_key:
         return replace(_violation(before, reason=CloseReason.PROXY_REQUIRED), debug_text=PROXY_REQUIRED_MESSAGE)
     return _rebind(before, user=new_user, after=after)

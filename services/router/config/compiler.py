@@ -15,7 +15,6 @@ from services.router.config.advertise import advertised_address, connect_urls, l
 from services.router.config.tracing import traces_by_account
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info import InfoTemplate, ServerInfo
-from services.router.websocket.urls import info_endpoint
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.accounts.restricted_reads import restricted_accounts
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
@@ -128,7 +127,6 @@ def info_templates(
     }
     websocket = options.websocket
     if websocket is not None and websocket.port:
-        endpoint = info_endpoint(websocket, bound_port=ports.get(WEBSOCKET_LISTENER, websocket.port))
         tls = None if websocket.no_tls else websocket.tls
         urls = () if advertised.ws_urls is None else websocket_urls(options, ports)
         templates[ListenerKind.WEBSOCKET] = _template(
@@ -136,8 +134,8 @@ def info_templates(
             ListenerKind.WEBSOCKET,
             identity=identity,
             git_commit=git_commit,
-            host=endpoint.host,
-            port=endpoint.port,
+            host=websocket.host,
+            port=ports.get(WEBSOCKET_LISTENER, websocket.port),
             tls=tls,
             tls_optional=False,
             cluster=advertised.name,

@@ -321,7 +321,7 @@ def _read_entries(reader: FieldReader, name: str, *, queues: bool) -> tuple[str,
     return entries
 
 
-def redact_leaf_connect(text: bytes, *, secret: Iterable[str] = ("pass", "auth_token", "sig", "jwt")) -> str:
+def redact_leaf_connect(text: bytes) -> str:
     """Format CONNECT for the log with secrets redacted."""
     try:
         values = parse_json(text)
@@ -329,5 +329,5 @@ def redact_leaf_connect(text: bytes, *, secret: Iterable[str] = ("pass", "auth_t
         return "(invalid JSON)"
     if not isinstance(values, dict):
         return "(not a JSON object)"
-    hidden = {key: "[REDACTED]" for key in values if key.lower() in tuple(secret)}
+    hidden = {key: "[REDACTED]" for key in values if key.lower() in ("pass", "auth_token", "sig", "jwt")}
     return json.dumps(values | hidden, separators=(",", ":"))

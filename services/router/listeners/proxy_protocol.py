@@ -1,7 +1,7 @@
 """Incremental parser for PROXY protocol v1 and v2 headers.
 
-The parser never needs more than `HEADER_BYTES_MAX` bytes. A missing header is not an error, because load balancer
-health checks omit it. Error messages match nats-server.
+The parser never needs more than the longest v2 header, 16 + 65535 bytes. A missing header is not an error, because load
+balancer health checks omit it. Error messages match nats-server.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ from msgspec import Struct
 
 LINE_BYTES_MAX: Final = 107
 """Maximum length of a v1 line, including CRLF."""
-HEADER_BYTES_MAX: Final = 16 + 0xFFFF
-"""A v2 header has 16 fixed bytes, ending in a 16-bit length for the rest."""
 
 _START_BYTES: Final = 6
 """Bytes needed to distinguish v1, v2 and the NATS protocol."""

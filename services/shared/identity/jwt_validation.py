@@ -25,8 +25,6 @@ T = TypeVar("T")
 TOKEN_CHARS_MAX: Final = 1 << 20
 VERSION_MAX: Final = 2
 INT_MAX: Final = (1 << 63) - 1
-NO_EXPIRY: Final = 0
-"""The `expires_s` of a token that never expires."""
 
 ANY_KIND: Final = ""
 """Accepts any claim type. Used for JWTs that carry a request."""

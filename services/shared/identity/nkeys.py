@@ -39,11 +39,6 @@ class KeyKind(IntEnum):
     USER = 0xA0
     CURVE = 0xB8
 
-    @property
-    def letter(self) -> str:
-        """The first character of every public key of this kind."""
-        return base64.b32encode(bytes((self, 0, 0, 0, 0))).decode()[0]
-
 
 class PublicKey(Struct, frozen=True, kw_only=True):
     """A decoded public key."""

@@ -25,7 +25,6 @@ from services.shared.identity.permissions import (
 )
 from services.shared.wire.quote import quote
 
-DAY_S: Final = 86_400
 LIMIT_MAX: Final = (1 << 31) - 1
 _TIME: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9]):([0-5][0-9])")
 _LIMIT_CLAIMS: Final = (

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -13,15 +12,12 @@ from services.shared.wire.times import rfc3339
 
 CLIENT_CONNECT: Final = "io.nats.server.advisory.v1.client_connect"
 CLIENT_DISCONNECT: Final = "io.nats.server.advisory.v1.client_disconnect"
-ACCOUNT_CONNECTIONS: Final = "io.nats.server.advisory.v1.account_connections"
 
 STATSZ_WILDCARD: Final = "$SYS.SERVER.*.STATSZ"
 SHUTDOWN_WILDCARD: Final = "$SYS.SERVER.*.SHUTDOWN"
 LAME_DUCK_WILDCARD: Final = "$SYS.SERVER.*.LAMEDUCK"
 AUTH_ERROR: Final = b"$SYS.ACCOUNT.CLIENT.AUTH.ERR"
 """Published in the account of a failed login rather than in the system account."""
-
-Block: TypeAlias = Mapping[str, Any]
 
 
 class AccountSubjects(Struct, frozen=True, kw_only=True):

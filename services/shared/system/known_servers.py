@@ -32,9 +32,6 @@ class KnownServers:
         """When the servers that have announced their shutdown were last heard, by name."""
         self._sweep_at_ns = 0
 
-    def ids(self) -> frozenset[str]:
-        return frozenset(self._last_seen_ns)
-
     def names(self) -> dict[str, str]:
         """Return the names of live servers by ID."""
         return {server_id: self._names[server_id] for server_id in self._last_seen_ns}

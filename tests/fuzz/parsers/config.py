@@ -19,7 +19,6 @@ from services.router.config.advertise import split_host_port
 from services.router.config.compiler import enabled_cluster
 from services.router.connections.connect_handler import UNAUTHENTICATED
 from services.router.leafnodes.policy import compile_leaf_policy
-from services.router.websocket.urls import parse_endpoint
 from services.shared.cluster.routes.engine_transport import ping_interval_ns, route_timeouts
 from services.shared.config.errors import ConfigError, ParseError
 from services.shared.config.flags.overrides import FlagOverrides
@@ -233,13 +232,12 @@ def _value_parsers() -> Iterator[Parser[Any]]:
         parse=lambda data: parse_target(as_text(data)),
         errors=(SyslogUrlError,),
     )
-    for name, split in (("advertise", split_host_port), ("websocket_advertise", parse_endpoint)):
-        yield Parser(
-            name=name,
-            seeds=[b"host:4222", b"[::1]:-1", b"host"],
-            parse=lambda data, split=split: split(as_text(data), default_port=1),
-            errors=(ValueError,),
-        )
+    yield Parser(
+        name="advertise",
+        seeds=[b"host:4222", b"[::1]:-1", b"host"],
+        parse=lambda data: split_host_port(as_text(data), default_port=1),
+        errors=(ValueError,),
+    )
     lines = (SPEC_DIR.parent / "subjects" / "mappings.txt").read_bytes().splitlines()
     transforms = [b" | ".join(line.split(b" | ")[:2]) for line in lines if b" | " in line and line[:1] != b"#"]
     transform = partial(Parser, seeds=transforms, mutate=mutate_bytes, weight=2)

@@ -16,8 +16,6 @@ from services.shared.config.options.websocket import WebsocketOptions
 
 SECOND_NS = 1_000_000_000
 NKEY = "UAB2CB576PHBBPQ5ODORRZ2LYCMWPZGWGCN2KDK7DXOIMZASKUY3RLKK"
-HASH = "$2a$04$vFxE8hTXyvBZQyNcbSZrXelhVaDh6c.qsEe0KVBvjDq4mn2m9hJcO"
-MAPPING = TlsOptions(verify=True, verify_and_map=True)
 
 
 def make_directory(**options: Any) -> AuthDirectory:
@@ -202,28 +200,6 @@ def test_configured_auth_timeout() -> None:
         directory = make_directory(authorization=block, websocket=WebsocketOptions(auth_timeout_ns=7))
         assert directory.listeners[ListenerKind.CLIENT].auth_timeout_ns == expected_ns
         assert directory.listeners[ListenerKind.WEBSOCKET].auth_timeout_ns == 7
-
-
-@pytest.mark.parametrize(
-    ("options", "plaintext"),
-    [
-        ({"authorization": users("a", password="b")}, True),
-        ({"authorization": users("a")}, True),
-        ({"authorization": users("a", password=HASH)}, False),
-        ({"authorization": users("CN=a"), "tls": MAPPING}, False),
-        ({"authorization": users("a", connection_types=("MQTT",)), "tls": MAPPING}, True),
-        ({"authorization": AuthorizationOptions(user="a", password="b")}, True),
-        ({"authorization": AuthorizationOptions(user="a", password=HASH)}, False),
-        ({"authorization": AuthorizationOptions(user="a")}, False),
-        ({"authorization": AuthorizationOptions(password="b")}, True),
-        ({"authorization": AuthorizationOptions(token="t")}, False),
-        ({"accounts": (account("$SYS"),)}, False),
-        ({"authorization": AuthorizationOptions(users=(UserOptions(nkey=NKEY),))}, False),
-        ({"websocket": WebsocketOptions(user="w", password="w")}, False),
-    ],
-)
-def test_plaintext_passwords_are_detected(options: dict[str, Any], plaintext: bool) -> None:
-    assert make_directory(**options).plaintext_passwords is plaintext
 
 
 def test_repr_hides_secrets() -> None:

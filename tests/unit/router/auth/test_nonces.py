@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.router.auth.nonces import NONCE_CHARS, NONCE_ENTROPY_BYTES, encode_nonce
+from services.router.auth.nonces import NONCE_ENTROPY_BYTES, encode_nonce
 
 
 @given(st.binary(min_size=NONCE_ENTROPY_BYTES, max_size=NONCE_ENTROPY_BYTES))
 def test_nonce_is_15_json_safe_characters(entropy: bytes) -> None:
     nonce = encode_nonce(entropy)
-    assert len(nonce) == NONCE_CHARS
+    assert len(nonce) == 15
     assert nonce.replace(b"-", b"").replace(b"_", b"").isalnum()
 
 

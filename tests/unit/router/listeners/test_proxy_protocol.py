@@ -10,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.router.listeners.proxy_protocol import (
-    HEADER_BYTES_MAX,
     LINE_BYTES_MAX,
     Incomplete,
     ProxyHeader,
@@ -18,6 +17,9 @@ from services.router.listeners.proxy_protocol import (
     SourceAddress,
     parse_proxy_header,
 )
+
+HEADER_BYTES_MAX = 16 + 0xFFFF
+"""A v2 header has 16 fixed bytes, ending in a 16-bit length for the rest."""
 
 SIGNATURE = b"\r\n\r\n\x00\r\nQUIT\n"
 V4, V6 = st.ip_addresses(v=4), st.ip_addresses(v=6)

@@ -214,7 +214,7 @@ def test_new_server_triggers_statsz() -> None:
     [event] = [event for event in router.engine.events(at_most=10) if isinstance(event, Delivery)]
     router.events.on_message(event, now_ns=5)
     assert [subject for subject, _ in router.received()] == ["$SYS.SERVER.ME.STATSZ"]
-    assert router.events.known.ids() == {"OTHER"}
+    assert router.events.known.names().keys() == {"OTHER"}
     router.events.on_message(event, now_ns=10**12)
     assert router.received() == []
 

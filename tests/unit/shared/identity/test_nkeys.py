@@ -54,7 +54,7 @@ def test_key_vectors(kind: KeyKind) -> None:
     assert nkeys.public_key(seed) == public
     assert nkeys.decode_seed(seed).raw == RAW
     assert nkeys.decode_public(public).kind is kind
-    assert public[0] == kind.letter == seed[1]
+    assert public[0] == base64.b32encode(bytes([kind])).decode()[0] == seed[1]
 
 
 def test_signature_vector() -> None:

@@ -10,7 +10,7 @@ from services.shared.system.known_servers import SERVER_TIMEOUT_NS, SERVERS_MAX,
 def test_only_first_remote_heartbeat_is_new() -> None:
     known = KnownServers("ME")
     assert [known.on_heartbeat(name, 1) for name in ("A", "A", "ME", "B")] == [True, False, False, True]
-    assert known.ids() == {"A", "B"}
+    assert known.names().keys() == {"A", "B"}
 
 
 def test_shutdown_removes_server() -> None:
@@ -18,7 +18,7 @@ def test_shutdown_removes_server() -> None:
     known.on_heartbeat("A", 1)
     known.on_shutdown("A")
     known.on_shutdown("NEVER")
-    assert known.ids() == frozenset() and known.on_heartbeat("A", 2)
+    assert known.names().keys() == frozenset() and known.on_heartbeat("A", 2)
 
 
 def test_silent_server_times_out() -> None:
@@ -26,11 +26,11 @@ def test_silent_server_times_out() -> None:
     known.on_heartbeat("A", 0)
     known.on_heartbeat("B", SERVER_TIMEOUT_NS)
     known.sweep(SERVER_TIMEOUT_NS)
-    assert known.ids() == {"A", "B"}
+    assert known.names().keys() == {"A", "B"}
     known.sweep(SERVER_TIMEOUT_NS + SWEEP_NS - 1)
-    assert known.ids() == {"A", "B"}, "the next sweep is not due yet"
+    assert known.names().keys() == {"A", "B"}, "the next sweep is not due yet"
     known.sweep(SERVER_TIMEOUT_NS + SWEEP_NS)
-    assert known.ids() == {"B"}
+    assert known.names().keys() == {"B"}
 
 
 def test_names_cover_only_live_servers() -> None:
@@ -48,7 +48,7 @@ def test_server_count_is_bounded() -> None:
     known = KnownServers("ME")
     for number in range(SERVERS_MAX + 5):
         known.on_heartbeat(f"N{number}", 1)
-    assert len(known.ids()) == SERVERS_MAX
+    assert len(known.names().keys()) == SERVERS_MAX
 
 
 @pytest.mark.parametrize(
