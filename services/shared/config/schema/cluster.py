@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
 from services.shared.config.options.compression import CompressionOptions
-from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
     Entry,
-    as_list,
     as_map,
     as_string,
+    authorization_timeout,
     boolean,
     duration,
     go_type,
     host_port,
     integer,
     read_block,
-    seconds_or_duration,
     string,
     table,
     write_timeout,
@@ -31,12 +29,6 @@ from services.shared.wire.times import format_go_duration
 
 POOL_SIZE_MAX: Final = 64
 """Maximum routes per peer. Each one uses resources on both servers."""
-
-_NOT_FOR_ROUTES: Final = (
-    ("users", "allow multiple users"),
-    ("token", "support tokens"),
-    ("auth_callout", "support callouts"),
-)
 
 
 def parse_cluster(entry: Entry) -> ClusterOptions:
@@ -59,26 +51,9 @@ def _name(entry: Entry) -> str:
     return name
 
 
-def _routes(entry: Entry) -> tuple[str, ...]:
-    routes: dict[str, None] = {}
-    for element in as_list(entry.value):
-        text = as_string(element)
-        try:
-            parse_route_url(text)
-        except ValueError as error:
-            raise OptionError(str(error), at=element.at) from None
-        if text in routes:
-            entry.context.diagnostics.warn(redact_route_url(text), "Duplicate route entry detected", at=element.at)
-            continue
-        routes[text] = None
-    return tuple(routes)
-
-
 def _authorization(entry: Entry) -> Fields:
     block = as_map(entry.value)
-    for name, reason in _NOT_FOR_ROUTES:
-        if name in {key.lower() for key in block}:
-            raise entry.error(f"Cluster authorization does not {reason}")
+    refuse_client_logins(entry, block_name="Cluster")
     if "permissions" in {key.lower() for key in block}:
         entry.context.diagnostics.warn(
             entry.key, 'setting "permissions" within cluster authorization block is deprecated', at=entry.value.at
@@ -103,24 +78,10 @@ def _permissions(entry: Entry) -> Permissions:
     return parsed
 
 
-def _timeout(entry: Entry) -> int:
-    return seconds_or_duration(entry, block_name="authorization")
-
-
 def _compression(entry: Entry) -> CompressionOptions:
     from services.shared.config.schema.compression import parse_compression
 
     return parse_compression(entry, default="accept", on="s2_fast")
-
-
-def _tls(entry: Entry) -> TlsOptions:
-    from services.shared.config.schema.tls import parse_tls
-
-    return parse_tls(entry, between_servers=True)
-
-
-def _retries(entry: Entry) -> int:
-    return max(0, integer(entry))
 
 
 def _ping_interval(entry: Entry) -> int:
@@ -156,8 +117,8 @@ _RULES: Final = table(
     ("cluster_advertise advertise", "advertise", string),
     ("no_advertise", "no_advertise", boolean),
     ("authorization authentication", "*", _authorization),
-    ("routes", "routes", _routes),
-    ("connect_retries", "connect_retries", _retries),
+    ("routes", "routes", UrlRules("route", parse_route_url, redact_route_url).many),
+    ("connect_retries", "connect_retries", connect_retries),
     ("connect_backoff", "connect_backoff", boolean),
     ("ping_interval", "ping_interval_ns", _ping_interval),
     ("ping_max", "ping_max", integer),
@@ -166,13 +127,13 @@ _RULES: Final = table(
     ("pool_size", "pool_size", _pool_size),
     ("accounts", "accounts", _accounts),
     ("compression", "compression", _compression),
-    ("tls", "tls", _tls),
+    ("tls", "tls", tls_between_servers),
     ("permissions", "permissions", _permissions),
 )
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
     ("alternate_password", "alternate_password", _alternate_password),
-    ("timeout", "auth_timeout_ns", _timeout),
+    ("timeout", "auth_timeout_ns", authorization_timeout),
     ("permissions", "permissions", _permissions),
 )

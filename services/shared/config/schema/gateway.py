@@ -7,31 +7,24 @@ from typing import Final
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.gateway import GatewayOptions, RemoteGatewayOptions
-from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
     Entry,
     as_list,
     as_map,
-    as_string,
+    authorization_timeout,
     boolean,
     duration,
     go_type,
     host_port,
     integer,
     read_block,
-    seconds_or_duration,
     string,
     table,
     write_timeout,
 )
 from services.shared.config.syntax.parser import Value
 from services.shared.config.urls.routes import parse_gateway_url, redact_route_url
-
-_NOT_FOR_GATEWAYS: Final = (
-    ("users", "allow multiple users"),
-    ("token", "support tokens"),
-    ("auth_callout", "support callouts"),
-)
 
 
 def parse_gateway(entry: Entry) -> GatewayOptions:
@@ -53,25 +46,8 @@ def _name(entry: Entry) -> str:
 
 
 def _authorization(entry: Entry) -> Fields:
-    block = as_map(entry.value)
-    for name, reason in _NOT_FOR_GATEWAYS:
-        if name in {key.lower() for key in block}:
-            raise entry.error(f"Gateway authorization does not {reason}")
-    return read_block(block, _AUTHORIZATION_RULES, entry.context)
-
-
-def _timeout(entry: Entry) -> int:
-    return seconds_or_duration(entry, block_name="authorization")
-
-
-def _tls(entry: Entry) -> TlsOptions:
-    from services.shared.config.schema.tls import parse_tls
-
-    return parse_tls(entry, between_servers=True)
-
-
-def _retries(entry: Entry) -> int:
-    return max(0, integer(entry))
+    refuse_client_logins(entry, block_name="Gateway")
+    return read_block(as_map(entry.value), _AUTHORIZATION_RULES, entry.context)
 
 
 def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
@@ -87,30 +63,7 @@ def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:
     return apply_fields(RemoteGatewayOptions(), fields)
 
 
-def _url(entry: Entry) -> tuple[str, ...]:
-    return (_check_url(entry.value),)
-
-
-def _urls(entry: Entry) -> tuple[str, ...]:
-    urls: dict[str, None] = {}
-    for element in as_list(entry.value):
-        text = _check_url(element)
-        if text in urls:
-            entry.context.diagnostics.warn(redact_route_url(text), "Duplicate gateway entry detected", at=element.at)
-            continue
-        urls[text] = None
-    return tuple(urls)
-
-
-def _check_url(value: Value) -> str:
-    text = as_string(value)
-    try:
-        parse_gateway_url(text)
-    except ValueError as error:
-        raise OptionError(str(error), at=value.at) from None
-    return text
-
-
+_URLS: Final = UrlRules("gateway", parse_gateway_url, redact_route_url)
 _RULES: Final = table(
     ("name", "name", _name),
     ("listen", "*", _listen),
@@ -118,7 +71,7 @@ _RULES: Final = table(
     ("port", "port", integer),
     ("advertise", "advertise", string),
     ("authorization", "*", _authorization),
-    ("connect_retries", "connect_retries", _retries),
+    ("connect_retries", "connect_retries", connect_retries),
     ("connect_backoff", "connect_backoff", boolean),
     ("ping_interval", "ping_interval_ns", duration),
     ("ping_max", "ping_max", integer),
@@ -126,16 +79,16 @@ _RULES: Final = table(
     ("write_timeout", "write_timeout", write_timeout),
     ("reject_unknown reject_unknown_cluster", "reject_unknown", boolean),
     ("gateways", "gateways", _gateways),
-    ("tls", "tls", _tls),
+    ("tls", "tls", tls_between_servers),
 )
 _REMOTE_RULES: Final = table(
     ("name", "name", string),
-    ("url", "urls", _url),
-    ("urls", "urls", _urls),
-    ("tls", "tls", _tls),
+    ("url", "urls", _URLS.one),
+    ("urls", "urls", _URLS.many),
+    ("tls", "tls", tls_between_servers),
 )
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
-    ("timeout", "auth_timeout_ns", _timeout),
+    ("timeout", "auth_timeout_ns", authorization_timeout),
 )

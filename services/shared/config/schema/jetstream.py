@@ -19,6 +19,7 @@ from services.shared.config.schema.rules import (
     go_type,
     integer,
     read_block,
+    store_dir,
     string,
     table,
     unknown_field,
@@ -93,13 +94,6 @@ def _switch(entry: Entry, *, name: str) -> bool | None:
 def _unknown(entry: Entry) -> None:
     reject_unsupported("jetstream", entry)
     unknown_field(entry)
-
-
-def _store_dir(entry: Entry) -> str:
-    if entry.context.store_dir_seen:
-        raise entry.error("Duplicate 'store_dir' configuration")
-    entry.context.store_dir_seen = True
-    return string(entry)
 
 
 def _memory_size(entry: Entry) -> int:
@@ -210,7 +204,7 @@ def _limits(entry: Entry) -> JetStreamLimits:
 
 _RULES: Final = table(
     ("enabled enable", "enabled", boolean),
-    ("store_dir store storedir", "store_dir", _store_dir),
+    ("store_dir store storedir", "store_dir", store_dir),
     ("max_memory_store max_mem_store max_mem", "max_memory_bytes", _memory_size),
     ("max_file_store max_file", "max_file_bytes", _file_size),
     ("extension_hint", "extension_hint", lambda entry: string(entry).lower()),

@@ -18,12 +18,12 @@ from services.shared.config.options.leafnodes import (
     RemoteProxyOptions,
 )
 from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.links import UrlRules
 from services.shared.config.schema.permissions import parse_subjects
 from services.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
-    as_string,
     boolean,
     duration,
     format_value,
@@ -227,30 +227,14 @@ def _proxy_timeout(entry: Entry) -> int:
 
 
 def _urls(entry: Entry) -> tuple[str, ...]:
+    urls = UrlRules("leafnode", parse_leaf_url, redact_leaf_url)
     if isinstance(entry.value.data, str):
-        return (_check_url(entry.value),)
+        return urls.one(entry)
     if not isinstance(entry.value.data, list):
         raise entry.error(
             f"Expected remote leafnode url to be an array or string, got {format_value(entry.value.data)}"
         )
-    urls: dict[str, None] = {}
-    for element in entry.value.data:
-        url = _check_url(element)
-        if url in urls:
-            warning = "Duplicate leafnode entry detected"
-            entry.context.diagnostics.warn(redact_leaf_url(url), warning, at=element.at)
-            continue
-        urls[url] = None
-    return tuple(urls)
-
-
-def _check_url(element: Value) -> str:
-    text = as_string(element)
-    try:
-        parse_leaf_url(text)
-    except ValueError as error:
-        raise OptionError(str(error), at=element.at) from None
-    return text
+    return urls.many(entry)
 
 
 def _seed(entry: Entry) -> str:

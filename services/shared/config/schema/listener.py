@@ -6,7 +6,15 @@ from typing import Final
 
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.config.schema.rules import Entry, as_map, host_port, read_block, seconds_or_duration, string, table
+from services.shared.config.schema.rules import (
+    Entry,
+    as_map,
+    authorization_timeout,
+    host_port,
+    read_block,
+    string,
+    table,
+)
 
 DEFAULT_HOST: Final = "0.0.0.0"
 
@@ -31,13 +39,9 @@ def authorization(entry: Entry) -> Fields:
     }
 
 
-def _timeout(entry: Entry) -> int:
-    return seconds_or_duration(entry, block_name="authorization")
-
-
 _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
     ("token", "token", string),
-    ("timeout", "timeout_ns", _timeout),
+    ("timeout", "timeout_ns", authorization_timeout),
 )

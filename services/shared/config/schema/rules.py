@@ -296,6 +296,17 @@ def seconds_or_duration(entry: Entry, *, block_name: str) -> int:
     raise entry.error(f"error parsing {block_name} config, 'timeout' wrong type")
 
 
+def authorization_timeout(entry: Entry) -> int:
+    return seconds_or_duration(entry, block_name="authorization")
+
+
+def store_dir(entry: Entry) -> str:
+    if entry.context.store_dir_seen:
+        raise entry.error("Duplicate 'store_dir' configuration")
+    entry.context.store_dir_seen = True
+    return string(entry)
+
+
 def last_position(block: ConfigMap, default: Position) -> Position:
     """Return the position of the block's last value, where nats-server reports block-level errors."""
     return next(reversed(block.values())).at if block else default

@@ -25,6 +25,7 @@ from services.shared.config.schema.rules import (
     int32,
     integer,
     read_block,
+    store_dir,
     string,
     table,
     write_timeout,
@@ -278,13 +279,6 @@ def _system_account(entry: Entry) -> str:
     return entry.value.data
 
 
-def _store_dir(entry: Entry) -> str:
-    if entry.context.store_dir_seen:
-        raise entry.error("Duplicate 'store_dir' configuration")
-    entry.context.store_dir_seen = True
-    return string(entry)
-
-
 _RULES: Final = {
     **LOGGING,
     **table(
@@ -349,7 +343,7 @@ _RULES: Final = {
         ("gateway", "gateway", _gateway),
         ("jetstream", "*", _jetstream),
         ("default_js_domain", "default_js_domain", _default_js_domain),
-        ("store_dir storedir", "store_dir", _store_dir),
+        ("store_dir storedir", "store_dir", store_dir),
         ("fleet", "fleet", _fleet),
     ),
 }
