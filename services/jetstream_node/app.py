@@ -14,10 +14,9 @@ from services.jetstream_node.storage.directory import describe_denied_access
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.files.directory_lock import DirectoryLockedError
-from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.control import ControlChannel, Failed, create_logger
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import About, Level, Logger
 
 SEED_BYTES: Final = 8
 
@@ -25,7 +24,7 @@ SEED_BYTES: Final = 8
 def run(plan: RolePlan) -> int:
     """Run the role until it is stopped and return the process exit code."""
     channel = ControlChannel(plan.control) if plan.control is not None else None
-    log = _create_logger(plan, channel)
+    log = create_logger(plan, channel)
     try:
         resources = open_resources(
             plan.options,
@@ -53,15 +52,3 @@ def run(plan: RolePlan) -> int:
             log.fatal(text)
         return 1
     return trio.run(JetStreamService(plan, channel, resources).serve)
-
-
-def _create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
-    """Create a logger that writes to the supervisor, or to stderr if there is none."""
-
-    def emit(level: Level, text: str, about: About) -> None:
-        if channel is not None:
-            channel.send_log(level, text, about)
-        else:
-            os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
-
-    return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)

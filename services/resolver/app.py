@@ -12,9 +12,8 @@ from services.resolver.store import ClaimsStore
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
-from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.control import ControlChannel, Failed, create_logger
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import About, Level, Logger
 
 LOCK_TIMEOUT_S = 2.0
 """How long to wait for a previous process to release the directory lock."""
@@ -29,11 +28,7 @@ def run(plan: RolePlan) -> int:
         )
         return 1
     channel = ControlChannel(plan.control)
-
-    def emit(level: Level, text: str, about: About) -> None:
-        channel.send_log(level, text, about)
-
-    log = Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)
+    log = create_logger(plan, channel)
     try:
         store = open_store(plan.options, holder=plan.identity.server_name or plan.identity.server_id)
     except (OSError, DirectoryLockedError) as error:

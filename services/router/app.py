@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from services.router.startup import ENTROPY_BYTES, build_core, create_logger
+from services.router.startup import ENTROPY_BYTES, build_core
 from services.shared.process import garbage
-from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.control import ControlChannel, Failed, create_logger
 from services.shared.process.role_plan import RolePlan
 
 

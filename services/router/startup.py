@@ -35,11 +35,10 @@ from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits, io_pool_size
 from services.shared.engine.native import CompiledPermissions, ForwardingEngine
 from services.shared.engine.rules import compile_permissions
-from services.shared.process.control import ControlChannel
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
-from services.shared.telemetry.log import About, Level, Logger
+from services.shared.telemetry.log import Logger
 
 _ROUTER_ID_BYTES: Final = 6
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8 + _ROUTER_ID_BYTES
@@ -120,15 +119,3 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         logins=logins,
         connect_handler=connect_handler,
     )
-
-
-def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
-    """Create a logger that writes to the supervisor, or to stderr if there is none."""
-
-    def emit(level: Level, text: str, about: About) -> None:
-        if channel is not None:
-            channel.send_log(level, text, about)
-        else:
-            os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
-
-    return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)

@@ -22,7 +22,7 @@ from msgspec import Struct, field
 
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import RolePlan
-from services.shared.telemetry.log import NOTHING, About, Level
+from services.shared.telemetry.log import NOTHING, About, Level, Logger
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.account_changes import AccountChanges
@@ -325,6 +325,18 @@ class ControlChannel:
             offset = end
         del self._in[:offset]
         return records
+
+
+def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
+    """Create a role's logger that writes to the supervisor, or to stderr if there is none."""
+
+    def emit(level: Level, text: str, about: About) -> None:
+        if channel is not None:
+            channel.send_log(level, text, about)
+        else:
+            os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
+
+    return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)
 
 
 def encode_record(record: ToRole | ToSupervisor) -> bytes:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from services.shared.config.urls.host_port import join_host_port
+
 WILDCARD_HOSTS = frozenset({"", "0.0.0.0", "::"})
 
 
@@ -15,7 +17,7 @@ def ports_file_name(*, program: str, pid: int) -> str:
 def build_listener_urls(*, scheme: str, bound_host: str, port: int, local_hosts: Sequence[str]) -> list[str]:
     """Return a listener's URLs. A wildcard host expands to every local address."""
     hosts = local_hosts if bound_host in WILDCARD_HOSTS else [bound_host]
-    return [f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}" for host in hosts]
+    return [f"{scheme}://{join_host_port(host, port)}" for host in hosts]
 
 
 def encode_ports_file(entries: Mapping[str, Sequence[str]]) -> str:

@@ -25,8 +25,7 @@ from services.shared.cluster.links.handshake import (
     Handshake,
     check_credentials,
 )
-from services.shared.cluster.routes.handshake import Failed
-from services.shared.cluster.routes.pool import Rejection
+from services.shared.cluster.routes.handshake import Failed, fail_with, reject, reject_unauthorized
 from services.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -48,28 +47,16 @@ Step: TypeAlias = Outcome | CheckPassword | None
 """The result of processing input: an outcome, a bcrypt check to run, or None if more input is needed."""
 
 
-def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
-    return Failed(rejection=Rejection(reason=reason, text=err), text=text)
-
-
-def _failed(rejection: Rejection) -> Failed:
-    return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
-
-
-def _unauthorized() -> Failed:
-    return _reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
-
-
 def _gateway_error(argument: bytes) -> Failed:
     """Convert the peer's -ERR to a failure."""
-    return _reject(CloseReason.PARSE_ERROR, f"Gateway Error {argument.decode(errors='replace')[:256]}")
+    return reject(CloseReason.PARSE_ERROR, f"Gateway Error {argument.decode(errors='replace')[:256]}")
 
 
 def _check_line_length(lines: LineBuffer) -> Failed | None:
     if not lines.is_too_long:
         return None
     text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
-    return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
+    return reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
 
 
 class OutboundHandshake(Handshake[Outcome]):
@@ -106,17 +93,17 @@ class OutboundHandshake(Handshake[Outcome]):
             self.output += b"PONG\r\n"
             return None
         if verb != b"INFO":
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
         return self._handle_info(argument)
 
     def _handle_info(self, argument: bytes) -> Failed | None:
         try:
             info = parse_gateway_info(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
         rejection = self._clusters.validate_outbound(info, expected=self._name)
         if rejection is not None:
-            return _failed(rejection)
+            return fail_with(rejection)
         self._info = info
         credentials = self._credentials
         connect = self._clusters.encode_connect(user=credentials.user, password=credentials.password)
@@ -125,10 +112,10 @@ class OutboundHandshake(Handshake[Outcome]):
 
     def _handle_accepted(self, info: GatewayInfo, verb: bytes, rest: bytes) -> Outcome:
         if not verb.startswith(_GATEWAY_OPS):
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected a gateway protocol operation, got {verb[:16]!r}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected a gateway protocol operation, got {verb[:16]!r}")
         # Another connection may have been established in the meantime.
         rejection = self._clusters.validate_outbound(info, expected=self._name)
-        return _failed(rejection) if rejection is not None else Established(name=self._name, info=info, rest=rest)
+        return fail_with(rejection) if rejection is not None else Established(name=self._name, info=info, rest=rest)
 
 
 class InboundHandshake(Handshake[Outcome]):
@@ -156,7 +143,7 @@ class InboundHandshake(Handshake[Outcome]):
     def on_password_checked(self, authorized: bool) -> Step:
         """Resume the handshake with the result of a bcrypt check."""
         if not authorized:
-            return _unauthorized()
+            return reject_unauthorized()
         self._connect = self._pending_connect
         return self._process_lines()
 
@@ -171,20 +158,20 @@ class InboundHandshake(Handshake[Outcome]):
         if verb == b"-ERR":
             return _gateway_error(argument)
         if verb != b"CONNECT":
-            return _unauthorized()
+            return reject_unauthorized()
         try:
             connect = parse_gateway_connect(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
         rejection = self._clusters.validate_connect(connect)
         if rejection is not None:
-            return _failed(rejection)
+            return fail_with(rejection)
         authorized = self._check_credentials(connect)
         if isinstance(authorized, CheckPassword):
             self._pending_connect = connect
             return authorized
         if not authorized:
-            return _unauthorized()
+            return reject_unauthorized()
         self._connect = connect
         return None
 
@@ -200,15 +187,15 @@ class InboundHandshake(Handshake[Outcome]):
         if verb == b"-ERR":
             return _gateway_error(argument)
         if verb != b"INFO":
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
         try:
             info = parse_gateway_info(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
         name = info.gateway or connect.gateway
         rejection = self._clusters.validate_inbound(info, name=name)
         return (
-            _failed(rejection)
+            fail_with(rejection)
             if rejection is not None
             else Established(name=name, info=info, rest=self._input.received)
         )

@@ -19,6 +19,7 @@ from services.shared.cluster.routes.protocol import (
     render,
     render_connect,
 )
+from services.shared.config.urls.host_port import join_host_port
 from services.shared.telemetry.redaction import repr_without
 
 GOSSIP: Final = 1
@@ -56,7 +57,7 @@ class LocalGateway(Struct, frozen=True, kw_only=True):
     @property
     def url(self) -> str:
         """The advertised `host:port`."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 class GatewayInfo(Struct, frozen=True, kw_only=True):

@@ -79,8 +79,16 @@ Step: TypeAlias = Outcome | StartCompression | CheckPassword | None
 """The result of processing input: an outcome, an action for the caller, or None if more input is needed."""
 
 
-def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
+def reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
     return Failed(rejection=Rejection(reason=reason, text=err), text=text)
+
+
+def fail_with(rejection: Rejection) -> Failed:
+    return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+
+
+def reject_unauthorized() -> Failed:
+    return reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
 
 
 class OutboundHandshake(Handshake[Outcome]):
@@ -135,11 +143,11 @@ class OutboundHandshake(Handshake[Outcome]):
             verb, argument = line
             if verb == b"-ERR":
                 text = argument.decode(errors="replace")
-                return _reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
+                return reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
             if self._info is not None:
                 return self._handle_accepted(verb, before)
             if verb != b"INFO":
-                return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+                return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
             step = self._handle_info(argument)
             if step is not None:
                 return step
@@ -152,14 +160,14 @@ class OutboundHandshake(Handshake[Outcome]):
         try:
             info = parse_info(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
         rejection = self._mesh.validate_peer(info, solicited=True)
         if rejection is None:
             rejection = self._mesh.negotiate_cluster_name(info.cluster, dynamic=info.cluster_dynamic, solicited=True)
         if rejection is not None:
-            return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+            return fail_with(rejection)
         if self._expected is not None and info.server_id != self._expected[0]:
-            return _reject(CloseReason.DUPLICATE_ROUTE, f"remote server ID changed to {info.server_id[:64]}")
+            return reject(CloseReason.DUPLICATE_ROUTE, f"remote server ID changed to {info.server_id[:64]}")
         if self._compression is not None:
             # This is the second INFO, sent compressed.
             return self._send_info(info, self._compression)
@@ -186,7 +194,7 @@ class OutboundHandshake(Handshake[Outcome]):
 
     def _handle_accepted(self, verb: bytes, rest: bytes) -> Outcome:
         if verb[:4] not in _ROUTE_OPS and verb not in _ROUTE_OPS:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected a route protocol operation, got {verb[:16]!r}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected a route protocol operation, got {verb[:16]!r}")
         return self._finish(rest)
 
     def _finish(self, rest: bytes) -> Outcome:
@@ -247,30 +255,30 @@ class InboundHandshake(Handshake[Outcome]):
 
     def _authenticate(self, verb: bytes, argument: bytes) -> Outcome | CheckPassword | None:
         if verb != b"CONNECT":
-            return _unauthorized()
+            return reject_unauthorized()
         try:
             connect = parse_connect(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
         if connect.lang:
             text = "attempted to connect to route port"
-            return _reject(CloseReason.INCORRECT_PORT, text, err=text)
+            return reject(CloseReason.INCORRECT_PORT, text, err=text)
         if connect.gateway:
             text = f'Rejecting connection from gateway "{connect.gateway}" on the Route port'
-            return _reject(CloseReason.WRONG_GATEWAY, text, err=text)
+            return reject(CloseReason.WRONG_GATEWAY, text, err=text)
         authorized = (
             self._cert_authorized if self._cert_authorized is not None else check_credentials(self._expected, connect)
         )
         if isinstance(authorized, CheckPassword):
             self._pending_connect = connect
             return authorized
-        return self._accept_connect(connect) if authorized else _unauthorized()
+        return self._accept_connect(connect) if authorized else reject_unauthorized()
 
     def on_password_checked(self, matches: bool) -> Step:
         """Resume the handshake with the result of a bcrypt check."""
         connect, self._pending_connect = self._pending_connect, None
         assert connect is not None, "no password check is pending"
-        return (self._accept_connect(connect) if matches else _unauthorized()) or self.receive(b"")
+        return (self._accept_connect(connect) if matches else reject_unauthorized()) or self.receive(b"")
 
     def _accept_connect(self, connect: RouteConnect) -> Outcome | None:
         rejection = self._mesh.negotiate_cluster_name(connect.cluster, dynamic=connect.cluster_dynamic, solicited=False)
@@ -285,13 +293,13 @@ class InboundHandshake(Handshake[Outcome]):
             return None
         if verb == b"-ERR":
             text = argument.decode(errors="replace")
-            return _reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
+            return reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
         if verb != b"INFO":
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
         try:
             info = parse_info(argument)
         except MalformedLineError as error:
-            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
         if not self._compression:
             try:
                 mode = negotiate_mode(self._mesh.compression, info.compression)
@@ -306,7 +314,7 @@ class InboundHandshake(Handshake[Outcome]):
         if rejection is None and info.cluster:
             rejection = self._mesh.negotiate_cluster_name(info.cluster, dynamic=info.cluster_dynamic, solicited=False)
         if rejection is not None:
-            return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+            return fail_with(rejection)
         key = self._mesh.requested_key(info)
         return Established(
             info=info,
@@ -318,15 +326,11 @@ class InboundHandshake(Handshake[Outcome]):
         )
 
 
-def _unauthorized() -> Failed:
-    return _reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
-
-
 def _unknown_compression(error: UnknownCompressionError) -> Failed:
     text = f"unsupported route compression mode {error}"
-    return _reject(CloseReason.PROTOCOL_VIOLATION, text, err=text)
+    return reject(CloseReason.PROTOCOL_VIOLATION, text, err=text)
 
 
 def _too_long() -> Failed:
     text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
-    return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
+    return reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)

@@ -10,6 +10,7 @@ from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
+from services.shared.config.urls.host_port import join_host_port
 from services.shared.config.urls.routes import redact_route_url
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
@@ -42,7 +43,7 @@ class LeafUrl(Struct, frozen=True, kw_only=True):
     @property
     def address(self) -> str:
         """`host:port`, without credentials."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 def parse_leaf_url(text: str) -> LeafUrl:

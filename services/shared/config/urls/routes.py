@@ -9,6 +9,7 @@ from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
+from services.shared.config.urls.host_port import join_host_port
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
@@ -26,7 +27,7 @@ class RouteUrl(Struct, frozen=True, kw_only=True):
     @property
     def address(self) -> str:
         """`host:port`, without credentials."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
 
 def parse_route_url(text: str) -> RouteUrl:

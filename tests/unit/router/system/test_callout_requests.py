@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from services.router.server import Router
-from services.router.startup import ENTROPY_BYTES, build_core, create_logger
+from services.router.startup import ENTROPY_BYTES, build_core
+from services.shared.process.control import create_logger
 from services.shared.process.node_identity import make_identity
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from tests.kit.auth_callout import SERVICE_LOGIN, VIOLATION, CalloutService, callout_config
