@@ -4,19 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec import Struct
-
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.jetstream_values import ErrorInfo
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
-
-
-class ErrorInfo(Struct, frozen=True):
-    code: int
-    err_code: int
-    description: str
 
 
 class ApiError(Exception):
@@ -51,11 +44,6 @@ def invalid_stream(text: str) -> ApiError:
 def unavailable(outcome: str) -> ApiError:
     """Build the error for a request that has changed something, or may have, before a group lost its leader."""
     return ApiError(ErrorCode.UNAVAILABLE, f"{ErrorCode.UNAVAILABLE.description}: {outcome}")
-
-
-def unsupported(feature: str) -> ApiError:
-    """Build the error for a nats-server feature that is not implemented."""
-    return ApiError(ErrorCode.STREAM_CONFIG_INVALID, f"{feature} is not supported yet")
 
 
 def as_api_error(error: Exception, log: Logger, unit: str) -> ApiError:
