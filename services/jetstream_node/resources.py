@@ -39,7 +39,7 @@ from services.shared.wire.internal_subjects import ClusterSubjects
 DEFAULT_LIMIT_FRACTION: Final = 0.75
 """Fraction of memory and disk that streams may use if no limit is configured."""
 AUTOMATIC_WORKERS_MAX: Final = 8
-"""With more stream workers, the first worker and the router's forwarding thread are the limit (ADR-0054)."""
+"""With more stream workers, the first worker and the router's forwarding thread are the limit (ADR-0060)."""
 
 
 class NodeResources(Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Compile changed accounts into an existing `RouterConfig` without visiting the other accounts (ADR-0038)."""
+"""Compile changed accounts into an existing `RouterConfig` without visiting the other accounts (ADR-0026)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-//! JetStream across gateways (ADR-0030): which clusters share this cluster's meta group, and what they receive.
+//! JetStream across gateways (ADR-0022): which clusters share this cluster's meta group, and what they receive.
 
 use crate::accounts::Accounts;
 use crate::connections::{Connections, Subscriptions};

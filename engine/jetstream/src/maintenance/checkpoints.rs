@@ -1,7 +1,7 @@
 //! Checkpoint scheduling. Checkpoints bound the WAL, free the space of removed messages and purge erased messages from
 //! the WAL.
 //!
-//! A checkpoint is written in the background (ADR-0041), and releases WAL entries only once it is durable.
+//! A checkpoint is written in the background (ADR-0062), and releases WAL entries only once it is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

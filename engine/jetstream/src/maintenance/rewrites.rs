@@ -1,4 +1,4 @@
-//! Schedules compaction and compression, which run in the background until a stream has nothing left (ADR-0041).
+//! Schedules compaction and compression, which run in the background until a stream has nothing left (ADR-0062).
 
 use std::collections::{BTreeMap, BTreeSet};
 

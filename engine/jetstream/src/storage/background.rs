@@ -1,4 +1,4 @@
-//! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading (ADR-0041).
+//! A node's background work on stream files: checkpoints, rewrites, opening, removals, writeback and loading (ADR-0062).
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Keeps a consumer with a backlog from delaying other clients (ADR-0041).
+//! Keeps a consumer with a backlog from delaying other clients (ADR-0062).
 //!
 //! A backlog is sent in small slices, each once the earlier output has left, and only from memory. Messages that arrive
 //! meanwhile add to the consumer's allowance, so that it keeps up with its stream.

@@ -1,4 +1,4 @@
-//! Ends a step early if its next read would wait for the disk, and has another thread load the data (ADR-0041).
+//! Ends a step early if its next read would wait for the disk, and has another thread load the data (ADR-0062).
 //!
 //! These checks only decide where a job pauses. The read that follows verifies the data and reports errors as any other.
 

@@ -1,4 +1,4 @@
-"""Applies account JWTs to a running node, validating only the accounts that they can affect (ADR-0038).
+"""Applies account JWTs to a running node, validating only the accounts that they can affect (ADR-0026).
 
 A JWT affects its account and the accounts that import from it, directly or not. Validating those also needs their
 exporters, whose only possible change is the list of importers of a private export.
