@@ -22,13 +22,13 @@ from services.monitor.web.site import Site
 from services.shared.config.options.node import Options, OtlpOptions
 from services.shared.net.https import build_tls_context
 from services.shared.net.web_server import WebServer, build_uvicorn_config
-from services.shared.process.control import ControlChannel, Failed, Ready
+from services.shared.process.control import ControlChannel, Failed, Ready, create_logger
 from services.shared.process.node_usage import node_usage
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.boundary import Boundary, report_internal_error
-from services.shared.telemetry.log import About, Level, Logger
+from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import TRACES
 
 NICENESS: Final = 5
@@ -38,7 +38,7 @@ NICENESS: Final = 5
 def run(plan: RolePlan) -> int:
     """Serve until the supervisor stops the role, and return the exit code."""
     channel = ControlChannel(plan.control) if plan.control is not None else None
-    log = _build_logger(plan, channel)
+    log = create_logger(plan, channel)
     os.nice(NICENESS)
     schedule_batch()
     router = RouterConnection(LinkDialer(plan, log))
@@ -174,13 +174,3 @@ def _apply_reload(server: WebServer | None, console: OnDemand | None, log: Logge
         server.tls_context = build_tls_context(options.tls)
     except (OSError, ValueError) as error:
         log.error(f"Failed to reload the monitoring port's TLS certificates, keeping the current ones: {error}")
-
-
-def _build_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
-    def emit(level: Level, text: str, about: About) -> None:
-        if channel is not None:
-            channel.send_log(level, text, about)
-        else:
-            os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
-
-    return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)

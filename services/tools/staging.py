@@ -10,9 +10,7 @@ from typing import Final
 
 import msgspec
 
-from services.jetstream_node.api.handlers.fragments import Fragment
 from services.shared.backup.consumers import (
-    PARTS_FORMAT,
     ConsumerState,
     SavedConsumer,
     SplitConsumer,
@@ -21,11 +19,12 @@ from services.shared.backup.consumers import (
 )
 from services.shared.backup.plans import STAGING_HEADER, Plan, PlannedConsumer, PlanRequest, Staging
 from services.shared.backup.reader import Batch
-from services.shared.backup.requests import ImportBatch
+from services.shared.backup.requests import Fragment, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState, retry
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.stored_formats import PARTS_FORMAT
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512
 CONSUMERS_PER_BATCH: Final = 16

@@ -5,9 +5,9 @@ import io
 import msgspec
 import pytest
 
-from services.jetstream_node.api.handlers.fragments import Fragment
 from services.shared.backup.archive import END, MAGIC, encode_entry
 from services.shared.backup.reader import StreamBounds, open_backup, split_batches
+from services.shared.backup.requests import Fragment
 from services.shared.engine.native import S2Session
 from services.shared.wire.metadata_keys import STAGED_KEY
 from tests.durability.operated import OperatedCluster

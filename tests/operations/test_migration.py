@@ -12,9 +12,8 @@ import msgspec
 import pytest
 import trio
 
-from services.jetstream_node.api.handlers.fragments import Fragment
 from services.shared.backup.archive import encode_entry
-from services.shared.backup.requests import ImportBatch
+from services.shared.backup.requests import Fragment, ImportBatch
 from services.shared.wire.metadata_keys import STAGED_KEY
 from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.durability.operated import OperatedCluster, try_request

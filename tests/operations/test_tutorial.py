@@ -16,7 +16,7 @@ from tests.operations.host import get_page
 
 PAGE = (REPOSITORY / "docs/tutorial.md").read_text()
 STEPS = re.findall(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", PAGE, re.MULTILINE | re.DOTALL)
-WITHOUT_BUILD = 'make() { command make --old-file=build "$@"; }\n'
+WITHOUT_BUILD = 'make() { command make --old-file=server "$@"; }\n'
 TIMEOUT_S = 60
 
 

@@ -15,8 +15,7 @@ from bench.shapes.connection import Fields, encode_fields, encode_publish
 from bench.shapes.operations.operation import Effect, Operation, Trial
 from bench.shapes.shapes import STREAM
 from bench.shapes.stream import PAYLOAD
-from services.jetstream_node.api.handlers.fragments import Fragment
-from services.shared.backup.requests import ImportBatch, Piece
+from services.shared.backup.requests import Fragment, ImportBatch, Piece
 from services.shared.wire.metadata_keys import STAGED_KEY
 
 _COPY = "COPY"

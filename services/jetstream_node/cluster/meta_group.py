@@ -20,10 +20,9 @@ from services.jetstream_node.storage.node_file import NodeFile
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
 from services.shared.telemetry.log import Logger
+from services.shared.wire.stored_formats import GUEST_FORMAT
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
-GUEST_FORMAT: Final = 2
-"""The first stored format that records the cluster of a node."""
 BOOTSTRAP_DELAY_S: Final = 2.0
 """Bootstrap waits until no new node has appeared for this long, since a late node may already have a meta group.
 

@@ -10,9 +10,13 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.metadata_keys import ORDER_KEY, SYNC_INTERVAL_KEY
+from services.shared.wire.stored_formats import (
+    KEY_ORDER_FORMAT,
+    SCHEDULES_FORMAT,
+    SOURCING_FORMAT,
+    SYNC_INTERVAL_FORMAT,
+)
 
-BACKUP_TIMES_FORMAT: Final = 9
-"""The first stored format in which the meta state has the times of backups."""
 HOW_TO_FINALIZE: Final = "with `natsfleet admin finalize NODE`, or restart with `fleet { auto_finalize: true }`"
 
 
@@ -29,14 +33,14 @@ def require_format(machine: MetaStateMachine, version: int, feature: str) -> Non
 def check_stream_format(machine: MetaStateMachine, config: StreamConfig) -> None:
     """Raise ApiError if the configuration uses a feature that the finalized format cannot store."""
     if config.allow_msg_schedules:
-        require_format(machine, 2, "message schedules")
+        require_format(machine, SCHEDULES_FORMAT, "message schedules")
     if SYNC_INTERVAL_KEY in config.metadata:
-        require_format(machine, 8, "a stream's sync interval")
+        require_format(machine, SYNC_INTERVAL_FORMAT, "a stream's sync interval")
     if any(origin is not None and origin.consumer.name for origin in (config.mirror, *config.sources)):
-        require_format(machine, 2, "sourcing from an existing consumer")
+        require_format(machine, SOURCING_FORMAT, "sourcing from an existing consumer")
 
 
 def check_consumer_format(machine: MetaStateMachine, config: ConsumerConfig) -> None:
     """Raise ApiError if the finalized format would ignore the consumer's order."""
     if ORDER_KEY in config.metadata:
-        require_format(machine, 5, "consumers that are ordered by key")
+        require_format(machine, KEY_ORDER_FORMAT, "consumers that are ordered by key")

@@ -20,8 +20,8 @@ from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import OmitDefault
+from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT
 
-FIRST_LEADER_FORMAT: Final = 8
 FIRST_GROUP: Final = 1
 VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""

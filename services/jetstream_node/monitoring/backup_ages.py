@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
-from services.jetstream_node.meta.formats import BACKUP_TIMES_FORMAT
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.streams.registry import Account
 from services.shared.system.reports import AccountBackup
+from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT
 
 LISTED_MAX: Final = 1000
 OVERDUE_INTERVALS: Final = 1.5

@@ -18,9 +18,8 @@ from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import API_CLAIM, claim_queue, silent_node
+from services.shared.wire.stored_formats import CLAIMS_FORMAT
 
-CLAIMS_FORMAT: Final = 7
-"""No release that lacks claims can join a cluster with this stored format."""
 CONFIRM_TIMEOUT_S: Final = 1.0
 """How long a node waits for the routers to confirm. One that hangs never does."""
 

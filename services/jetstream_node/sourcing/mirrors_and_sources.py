@@ -33,6 +33,7 @@ from services.shared.engine import queries
 from services.shared.process.batches import for_each_batch
 from services.shared.system.harms import HarmCounts
 from services.shared.telemetry.log import Logger
+from services.shared.wire.stored_formats import SOURCING_FORMAT
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
@@ -106,7 +107,8 @@ class SourceLinks:
         previous = {build_key(old.origin.source): old for old in old_links}
         links, added = dict[int, Link](), list[Link]()
         for source in [] if is_staged(stream.config) else list_sources(stream.config):
-            in_memory = self._machine.store_format == 1  # after a rollback, no other consumer could be reopened
+            # After a rollback, no other consumer could be reopened.
+            in_memory = self._machine.store_format < SOURCING_FORMAT
             origin = OriginClient(self._requester, account, stream, source, domain=self._domain, in_memory=in_memory)
             link = previous.pop(build_key(source), None)
             if link is None or not link.update(origin):

@@ -20,8 +20,6 @@ from services.shared.files.atomic_write import CorruptFileError
 from services.shared.telemetry.redaction import repr_without
 
 KEY_BYTES: Final = 32
-AUTHENTICATED_FORMAT: Final = 3
-"""The first stored format in which files are authenticated."""
 _AEADS: Final = {"chachapoly": "chacha20-poly1305", "aes": "aes-256-gcm"}
 _ID_BYTES: Final = 8
 _SALT_BYTES: Final = 16

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.storage.encryption import AUTHENTICATED_FORMAT, FileKey, FileKeys, new_key, wrap_keys
+from services.jetstream_node.storage.encryption import FileKey, FileKeys, new_key, wrap_keys
 from services.jetstream_node.storage.kept_files import KeptFiles, read_copy
 from services.jetstream_node.storage.key_files import FILES
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine.operations import SetKeys
 from services.shared.telemetry.log import Logger
+from services.shared.wire.stored_formats import AUTHENTICATED_FORMAT
 
 
 class KeyRotation:

@@ -13,8 +13,6 @@ from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_values import Sequence, SequencePair
 from services.shared.wire.untrusted_json import decode_json
 
-PARTS_FORMAT: Final = 7
-"""The first stored format in which a position can be restored in parts."""
 _SPLIT_FROM_BYTES: Final = 128 << 10
 _STATE_FILE_HEADER: Final = bytes((22, 2))
 

@@ -14,8 +14,6 @@ from services.shared.wire.jetstream_values import ErrorInfo
 PLAN_BYTES_MAX: Final = 64 << 20
 """Enough for the configurations of about 80,000 streams in one account."""
 STAGING_HEADER: Final = b"Natsfleet-Staging"
-REPLACEMENT_FORMAT: Final = 9
-"""The first stored format in which a stream can be staged beside the one that it replaces."""
 _NAME_BYTES_KEPT: Final = 200
 _REPLACEMENT_NAME: Final = re.compile(r"restoring-[0-9a-f]{16}-")
 

@@ -56,6 +56,14 @@ class Piece(msgspec.Struct, frozen=True):
     data: bytes
 
 
+class Fragment(msgspec.Struct, frozen=True):
+    """The body of a request: the part of an encoded message of `total` bytes that starts at `offset`."""
+
+    offset: int
+    total: int
+    data: bytes
+
+
 class RemovedRange(NamedTuple):
     """Stream sequences from `first` to `last`, inclusive."""
 

@@ -11,15 +11,7 @@ from typing import Final
 
 import msgspec
 
-from services.shared.backup.plans import (
-    REPLACEMENT_FORMAT,
-    NodeShare,
-    Plan,
-    PlannedStream,
-    PlanRequest,
-    StreamPlan,
-    name_replacement,
-)
+from services.shared.backup.plans import NodeShare, Plan, PlannedStream, PlanRequest, StreamPlan, name_replacement
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError
 from services.shared.config.jwt.account_claims import build_account_options
@@ -27,6 +19,7 @@ from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
+from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import StreamKey
 from services.tools.backup.permissions import find_forbidden, may_have_permissions

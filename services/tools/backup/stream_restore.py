@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, TypedDict
 
 from services.shared.backup.archive import END, encode_entry
-from services.shared.backup.plans import REPLACEMENT_FORMAT
 from services.shared.backup.reader import split_batches
 from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo
 from services.shared.engine.native import SequenceSet
 from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError
 from services.tools.backup.export import Head, StreamReader

@@ -16,7 +16,6 @@ from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.consumers import build_restore_steps, decode_configs
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.meta.entries import RecordBackup
-from services.jetstream_node.meta.formats import BACKUP_TIMES_FORMAT
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
@@ -31,13 +30,13 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import is_too_long
 from services.shared.backup.archive import read_entry
-from services.shared.backup.consumers import PARTS_FORMAT
 from services.shared.backup.requests import BackupAccounts
 from services.shared.engine import queries
 from services.shared.engine.queries import StreamState
 from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT, PARTS_FORMAT
 from services.shared.wire.times import SECOND_NS
 
 

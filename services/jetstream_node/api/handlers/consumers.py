@@ -36,6 +36,7 @@ from services.shared.engine.queries import ConsumerView
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+from services.shared.wire.stored_formats import SOURCING_FORMAT
 from services.shared.wire.times import ZERO_TIME
 
 ACTIONS: Final = ("", "create", "update")
@@ -124,7 +125,7 @@ class ConsumerHandlers:
         account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
         token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
         check_identity(stream, config, request.headers)
-        if self._machine.store_format == 1:
+        if self._machine.store_format < SOURCING_FORMAT:
             config = sourcing.adapt_to_format_1(config, stream=stream)
         config = sourcing.adapt_config(config, stream=stream, token=token)
         await self._metadata.check(account, stream, config)

@@ -9,17 +9,10 @@ import msgspec
 
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.schema.errors import ApiError
+from services.shared.backup.requests import Fragment
 from services.shared.wire.jetstream_errors import ErrorCode
 
 T = TypeVar("T")
-
-
-class Fragment(msgspec.Struct, frozen=True):
-    """The body of a request: the part of an encoded message of `total` bytes that starts at `offset`."""
-
-    offset: int
-    total: int
-    data: bytes
 
 
 def decode_packed(data: bytes | bytearray, kind: type[T]) -> T:

@@ -13,6 +13,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.wire.metadata_keys import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
+from services.shared.wire.stored_formats import DEAD_LETTERS_FORMAT
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""
@@ -48,7 +49,7 @@ class MetadataCheck:
         name = parse_target(config, origin=stream.name)
         if name is None:
             return
-        require_format(self._meta.machine, 2, "dead letters")
+        require_format(self._meta.machine, DEAD_LETTERS_FORMAT, "dead letters")
         if not self._has_system_account:
             raise invalid_setting("dead letters require a system account")
         if existing is not None and existing.config.metadata.get(TARGET_KEY) == name:

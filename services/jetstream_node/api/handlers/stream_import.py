@@ -20,12 +20,12 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.backup.consumers import PARTS_FORMAT
 from services.shared.backup.requests import ImportBatch
 from services.shared.engine import queries
 from services.shared.engine.commands import EndBatch, LoadResult, Purge, SequenceRange, SourcePosition
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+from services.shared.wire.stored_formats import PARTS_FORMAT
 
 
 class ImportHandler:

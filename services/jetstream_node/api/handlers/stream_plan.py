@@ -27,17 +27,11 @@ from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.staging import add_marker
-from services.shared.backup.plans import (
-    PLAN_BYTES_MAX,
-    REPLACEMENT_FORMAT,
-    Plan,
-    PlannedConsumer,
-    PlanRequest,
-    StreamPlan,
-)
+from services.shared.backup.plans import PLAN_BYTES_MAX, Plan, PlannedConsumer, PlanRequest, StreamPlan
 from services.shared.process.batches import for_each_batch
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 
 MEASUREMENT_NS: Final = 10_000_000_000
 """How long the plans of further accounts use the sizes that were measured for the first."""

@@ -26,9 +26,9 @@ from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
-from services.shared.backup.plans import REPLACEMENT_FORMAT
 from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 
 
 class Move(Struct, frozen=True):

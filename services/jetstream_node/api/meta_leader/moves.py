@@ -23,9 +23,8 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.stored_formats import ABANDON_FORMAT
 
-ABANDON_FORMAT: Final = 6
-"""The first stored format in which an update can give up replicas."""
 NAMES_MAX: Final = 10
 """The number of streams that an error names."""
 

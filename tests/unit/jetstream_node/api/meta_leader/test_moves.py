@@ -7,12 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from services.jetstream_node.api.meta_leader.assignments import Move
-from services.jetstream_node.api.meta_leader.moves import ABANDON_FORMAT, StreamMover
+from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.stored_formats import ABANDON_FORMAT
 
 ONE = StreamConfig(name="S", num_replicas=1)
 THREE = replace(ONE, num_replicas=3)
