@@ -81,7 +81,7 @@ def main(arguments: list[str] | None = None) -> int:
         case role if role in ROLES:
             return _run(flags, program=PRODUCT, role=role)
         case "container":
-            from services.cli.container.app import start_container
+            from services.cli.container import start_container
 
             return start_container(flags)
         case "status":

@@ -32,7 +32,7 @@ def prefork_roles(*roles: str) -> dict[str, ForkedRole]:
 
     for module in PRELOADED_MODULES:
         import_module(module)
+    from services.supervisor.lifecycle.role_process import fork
     from services.supervisor.node.roles import ROLES
-    from services.supervisor.process.role_process import fork
 
     return {role.name: fork(role) for role in ROLES if role.name in roles}

@@ -1,24 +1,69 @@
-"""Entry point of the JetStream role."""
+"""Entry point of the JetStream role. With a store that cannot be decrypted, it stands by and the node runs without it."""
 
 from __future__ import annotations
 
 import os
-from typing import Final
+from typing import Final, assert_never
 
 import trio
 
 from services.jetstream_node.main_loop import JetStreamService
 from services.jetstream_node.resources import open_resources
-from services.jetstream_node.standby import run_standby
 from services.jetstream_node.storage.directory import describe_denied_access
 from services.jetstream_node.storage.encryption import DecryptionError
+from services.shared.config.options.node import Options
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.files.directory_lock import DirectoryLockedError
-from services.shared.process.control import ControlChannel, Failed, create_logger
+from services.shared.process.control import (
+    AccountLookupDone,
+    ControlChannel,
+    Failed,
+    Finished,
+    LameDuck,
+    LookupAccount,
+    Ready,
+    ReleaseSessions,
+    Reload,
+    ReloadAck,
+    ReloadOutcome,
+    ReloadRejections,
+    Stop,
+    StreamsReady,
+    create_logger,
+)
+from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import RolePlan
 
 SEED_BYTES: Final = 8
+
+
+async def run_standby(channel: ControlChannel, options: Options, problem: str) -> None:
+    """Acknowledge control commands until the supervisor stops the role or exits."""
+    with trio.CancelScope() as scope:
+
+        async def handle_command(command: SupervisorCommand) -> None:
+            match command:
+                case Stop():
+                    scope.cancel()
+                case LameDuck():
+                    channel.send(Finished())
+                case Reload():
+                    channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
+                case (
+                    ReloadOutcome()
+                    | StreamsReady()
+                    | ReloadRejections()
+                    | ReleaseSessions()
+                    | LookupAccount()
+                    | AccountLookupDone()
+                ):
+                    return
+                case _:
+                    assert_never(command)
+
+        channel.send(Ready(problem=problem))
+        await run_control(channel, handle_command, options=options)
 
 
 def run(plan: RolePlan) -> int:

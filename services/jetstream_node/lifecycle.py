@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -15,7 +16,6 @@ from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
 from services.jetstream_node.meta.entries import DeleteStream
 from services.jetstream_node.replicas.notifications import NotificationHandler
-from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
@@ -47,6 +47,8 @@ from services.shared.engine.operations import (
     SetGuarantees,
     SetMemoryLimits,
 )
+from services.shared.process.control import ControlChannel, Failed
+from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
@@ -56,6 +58,35 @@ DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish."""
 REMOVAL_TIMEOUT_S: Final = 10.0
 """Time that startup waits for the streams that are not this node's to be removed or quarantined."""
+
+
+class RoleExit:
+    """Cancels the role's tasks, which run inside `scope`."""
+
+    def __init__(self, scope: trio.CancelScope, channel: ControlChannel | None, log: Logger) -> None:
+        self._scope = scope
+        self._channel = channel
+        self._log = log
+        self._code = 0
+
+    @property
+    def code(self) -> int:
+        """The process exit code."""
+        return self._code
+
+    def restart(self) -> None:
+        """Exit so that the supervisor starts the role again."""
+        self._code = os.EX_TEMPFAIL
+        self._scope.cancel()
+
+    def halt(self, text: str) -> None:
+        """Exit with a fatal error that a restart would not fix."""
+        if self._channel is not None:
+            self._channel.send(Failed(text=text))
+        else:
+            self._log.fatal(text)
+        self._code = 1
+        self._scope.cancel()
 
 
 class JetStreamNode:

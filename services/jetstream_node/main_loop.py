@@ -10,18 +10,16 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api.serving.subscriptions import ApiSubscriptions
 from services.jetstream_node.cluster.account_loading import AccountLoading
-from services.jetstream_node.lifecycle import JetStreamNode
-from services.jetstream_node.replicas.leader_migration import migrate_leaders
+from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
+from services.jetstream_node.replicas.transfers import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
-from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.streams.accounts import AccountWarnings, apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
 from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, LOAD_ACCOUNT_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
-from services.shared.accounts.registry import system_account
-from services.shared.accounts.restricted_reads import restricted_accounts
+from services.shared.accounts.registry import restricted_accounts, system_account
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role

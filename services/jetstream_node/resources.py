@@ -1,16 +1,15 @@
-"""Opens the store and starts the role's engine, which has no clients, and its stream worker."""
+"""Opens the store, divides the memory, and starts the role's stream worker and its engine, which has no clients."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.memory_budget import MemoryBudget, divide_memory
 from services.jetstream_node.meta.meta_identity import new_meta_id
 from services.jetstream_node.storage.directory import (
     DIRECTORY,
@@ -28,7 +27,7 @@ from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
 from services.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.config.options.node import Options
-from services.shared.engine.limits import engine_limits
+from services.shared.engine.limits import default_pending_bytes, engine_limits
 from services.shared.engine.native import ForwardingEngine, StreamWorker
 from services.shared.engine.operations import SetMetaId
 from services.shared.files.atomic_write import CorruptFileError
@@ -36,10 +35,50 @@ from services.shared.process.resource_limits import cpu_limit
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
 
+PROCESSES_BYTES: Final = 112 << 20
+"""The roles of an idle node, and their buffers of fixed size."""
+FURTHER_ROUTER_BYTES: Final = 40 << 20
+CACHE_BYTES_MAX: Final = 192 << 20
+"""Several times the batches that can be in memory under back-pressure."""
+INDEX_BYTES_MAX: Final = 64 << 20
+"""The indexes of about five million messages."""
+BACKLOG_BYTES_MAX: Final = 256 << 20
+_BACKLOG_MESSAGES_MIN: Final = 4
 DEFAULT_LIMIT_FRACTION: Final = 0.75
 """Fraction of memory and disk that streams may use if no limit is configured."""
 AUTOMATIC_WORKERS_MAX: Final = 8
 """With more stream workers, the first worker and the router's forwarding thread are the limit (ADR-0060)."""
+
+
+class MemoryBudget(NamedTuple):
+    """The default limits, in bytes."""
+
+    streams: int
+    """Memory streams, with their indexes."""
+    backlog: int
+    """Messages that wait to be stored."""
+    cache: int
+    """Freed buffers that the stream worker keeps for reuse."""
+    indexes: int
+    """The loaded indexes of file streams."""
+
+    @property
+    def uncommitted(self) -> int:
+        """What one Raft group may have in flight. The engine has an upper limit of its own."""
+        return self.backlog // 4
+
+
+def divide_memory(options: Options, *, memory_bytes: int) -> MemoryBudget:
+    """Give memory streams what the other parts leave, but at least a sixteenth."""
+    cache = min(memory_bytes // 32, CACHE_BYTES_MAX)
+    backlog = min(max(memory_bytes // 16, _BACKLOG_MESSAGES_MIN * options.max_payload_bytes), BACKLOG_BYTES_MAX)
+    indexes = options.fleet.index_cache_bytes or min(memory_bytes // 32, INDEX_BYTES_MAX)
+    processes = PROCESSES_BYTES + FURTHER_ROUTER_BYTES * (options.fleet.routers - 1)
+    outbound = options.fleet.pending_bytes_max
+    if not 0 < outbound <= memory_bytes // 2:  # a larger limit was not chosen for this container
+        outbound = default_pending_bytes(memory_bytes)
+    streams = max(memory_bytes - processes - outbound - backlog - cache - indexes, memory_bytes // 16)
+    return MemoryBudget(streams=streams, backlog=backlog, cache=cache, indexes=indexes)
 
 
 class NodeResources(Struct, frozen=True, kw_only=True):

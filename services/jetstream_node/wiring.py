@@ -61,14 +61,13 @@ from services.jetstream_node.storage.key_rotation import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import DeadLetterSubjects
 from services.jetstream_node.transport.interest import InterestWatches
-from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.publisher import Publisher, WakeupBatcher
 from services.jetstream_node.transport.requester import Requester
 from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.transport.wakeups import WakeupBatcher
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
 from services.shared.system.server_info import ServerInfo

@@ -1,10 +1,11 @@
-"""Entry point of the monitor role: wires up the site, the router link and the web server."""
+"""Entry point of the monitor role: wires up the site, the router link, the web server and the control channel."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import socket
+from collections.abc import Callable
 from functools import partial
 from ssl import SSLContext
 from typing import Final
@@ -12,7 +13,6 @@ from typing import Final
 import uvicorn
 
 from services.monitor.cluster.endpoints import ClusterEndpoints
-from services.monitor.control import serve_control
 from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.on_demand import OnDemand
@@ -22,7 +22,17 @@ from services.monitor.web.site import Site
 from services.shared.config.options.node import Options, OtlpOptions
 from services.shared.net.https import build_tls_context
 from services.shared.net.web_server import WebServer, build_uvicorn_config
-from services.shared.process.control import ControlChannel, Failed, Ready, create_logger
+from services.shared.process.control import (
+    ChangeAccounts,
+    ChannelClosedError,
+    ControlChannel,
+    Failed,
+    Ready,
+    Reload,
+    ReloadAck,
+    Stop,
+    create_logger,
+)
 from services.shared.process.node_usage import node_usage
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch
@@ -33,6 +43,42 @@ from services.shared.wire.internal_subjects import TRACES
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
+
+
+async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], None]) -> None:
+    """Handle supervisor commands until `Stop` arrives or the channel closes. `on_reload` applies reloaded options."""
+    loop = asyncio.get_running_loop()
+    stopped = asyncio.Event()
+
+    def on_readable() -> None:
+        try:
+            records = channel.receive()
+        except ChannelClosedError:
+            stopped.set()
+            return
+        for record in records:
+            if isinstance(record, Stop):
+                stopped.set()
+            elif isinstance(record, Reload):
+                on_reload(record.options)
+                channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
+            elif isinstance(record, ChangeAccounts):
+                # The monitor holds no account state, so it only needs to acknowledge.
+                channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
+
+    def on_writable() -> None:
+        channel.flush()
+        if not channel.has_pending:
+            loop.remove_writer(channel.fd)
+
+    channel.on_pending = lambda: loop.add_writer(channel.fd, on_writable)
+    if channel.has_pending:
+        loop.add_writer(channel.fd, on_writable)
+    loop.add_reader(channel.fd, on_readable)
+    await stopped.wait()
+    loop.remove_reader(channel.fd)
+    loop.remove_writer(channel.fd)
+    channel.on_pending = None
 
 
 def run(plan: RolePlan) -> int:

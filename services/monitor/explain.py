@@ -8,8 +8,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 from starlette.requests import Request
 
-from services.monitor.system.accounts import resolve_account
 from services.monitor.system.client import NoSuchServerError, ServerQueryClient
+from services.monitor.system.reports import resolve_account
 from services.monitor.system.shapes import list_of, record, text
 from services.monitor.web.responses import HttpResponse, render_reply
 from services.shared.wire.json_text import encode_json

@@ -13,8 +13,7 @@ from services.resolver.activation import AccountActivator
 from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
-from services.resolver.lookups import FetchError, Lookups
-from services.resolver.peer_lookups import PeerLookups
+from services.resolver.lookups import FetchError, Lookups, PeerLookups
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore
 from services.shared.config.jwt.active_accounts import accounts_named_by_links
@@ -51,8 +50,8 @@ from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.resolver.account_server.listener import AccountServer
+    from services.resolver.lookups import UrlLookups
     from services.resolver.relay import Relay
-    from services.resolver.url_lookups import UrlLookups
 
 SECOND_NS: Final = 1_000_000_000
 INTERVAL_MIN_S: Final = 1.0
@@ -377,6 +376,6 @@ class Resolver:
 
 def _create_url_lookups(operators: OperatorOptions) -> UrlLookups:
     """Create the URL resolver's client. Raise OSError or ValueError for invalid certificates."""
-    from services.resolver.url_lookups import UrlLookups  # Lazy import of the HTTP client.
+    from services.resolver.lookups import UrlLookups  # Lazy import of the HTTP client.
 
     return UrlLookups(operators.url, operators.url_tls)

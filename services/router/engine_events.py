@@ -11,7 +11,6 @@ import trio
 
 from services.router.auth.callout.subjects import is_callout_message
 from services.router.connections.closed_ring import ClosedConnection
-from services.router.connections.log_messages import format_violation, log_closed
 from services.router.connections.metadata import (
     client_from_accept,
     decode_metadata,
@@ -47,10 +46,14 @@ from services.shared.role_link.handover import is_link
 from services.shared.system.events import EventClient
 from services.shared.system.reports import DepartedLeafnode
 from services.shared.telemetry.boundary import report_internal_error
+from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
+_SLOW = (CloseReason.SLOW_CONSUMER_PENDING_BYTES, CloseReason.SLOW_CONSUMER_WRITE_DEADLINE)
+_QUIET = (CloseReason.CLIENT_CLOSED, CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)
 EVENTS_MAX = 512
 """Maximum number of events handled before yielding to other tasks."""
 
@@ -64,6 +67,35 @@ _AwaitedEvent: TypeAlias = (
     ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived | MqttStep
 )
 """The events that a connection cannot go on without. If another event fails, only its log line or report is lost."""
+
+
+def log_closed(log: Logger, *, prefix: str, reason: CloseReason, detail: str) -> None:
+    """Log the close at debug level, and any error detail at a level that depends on the reason."""
+    if not detail and not log.debug_enabled:
+        return
+    if detail:
+        if reason is CloseReason.WRITE_ERROR:
+            detail = f"Error flushing: {detail}"
+        if reason in _SLOW:
+            log.info(f"{prefix} - {detail}")
+        elif reason in _QUIET or reason is CloseReason.STALE_CONNECTION:
+            log.debug(f"{prefix} - {detail}")
+        else:
+            log.error(f"{prefix} - {detail}")
+    log.debug(f"{prefix} - Client connection closed: {reason.text}")
+
+
+def format_violation(kind: str, subject: bytes, queue: bytes, sid: bytes) -> str:
+    """Format a permission violation for the log."""
+    quoted = quote(subject)
+    match kind:
+        case "publish":
+            return f"Publish Violation - Subject {quoted}"
+        case "reply":
+            return f"Publish Violation - Reply {quoted}"
+        case _:
+            group = f", Queue: {quote(queue)}" if queue else ""
+            return f"Subscription Violation - Subject {quoted}{group}, SID {sid.decode(errors='replace')}"
 
 
 class PeerHandler(Protocol):

@@ -10,7 +10,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.system.service import Topology
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.net.pins import matches_pins
+from services.shared.net.tls import matches_pins
 from services.shared.wire.close_reasons import CloseReason
 
 

@@ -7,18 +7,16 @@ from typing import TYPE_CHECKING, assert_never
 
 import trio
 
-from services.router.auth.account_lookup import AccountLookup
 from services.router.auth.directory import ListenerKind
-from services.router.auth.login_waits import LoginWaits
+from services.router.auth.login_waits import AccountLookup, LoginWaits
 from services.router.cluster.service import ClusterService
 from services.router.config.compiler import enabled_cluster, enabled_mqtt, waits_for_jetstream
 from services.router.connections.info_updates import broadcast_info
 from services.router.engine_events import EventDispatcher
 from services.router.leafnodes.launcher import LeafnodeLauncher
 from services.router.lifecycle.core import RouterCore
-from services.router.lifecycle.lame_duck import evict_clients
 from services.router.lifecycle.live_config import LiveConfig
-from services.router.lifecycle.shutdown import close_clients
+from services.router.lifecycle.shutdown import close_clients, evict_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
 from services.router.ocsp.service import OcspService

@@ -9,7 +9,9 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
@@ -24,12 +26,11 @@ from services.shared.process.spawn import ForkedRole, fill_standard_descriptors
 from services.shared.process.title import set_process_name
 from services.shared.telemetry.log_stream import LogTargetError
 from services.shared.telemetry.release import SERVER_PROGRAM
+from services.supervisor.lifecycle.role_process import RoleProcess, fork
 from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.roles import ROLES, RoleSpec
 from services.supervisor.node.startup import StartError, open_node
-from services.supervisor.process.preload import list_shared_modules, preload
-from services.supervisor.process.role_process import RoleProcess, fork
 from services.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:
@@ -38,6 +39,18 @@ if TYPE_CHECKING:
 EXIT_FAILED: Final = 1
 EXIT_INTERNAL_ERROR: Final = 70
 DEFAULT_TEMP_DIR: Final = "/tmp"
+
+
+def list_shared_modules(roles: Iterable[RoleSpec]) -> list[str]:
+    """Return the modules that more than one of these roles would import."""
+    users = Counter(module for role in roles for module in role.libraries)
+    return [module for module, count in users.items() if count > 1]
+
+
+def preload(modules: Iterable[str]) -> None:
+    """Import the modules into this process. None of them may start a thread."""
+    for module in modules:
+        import_module(module)
 
 
 class LaunchConfig(Struct, frozen=True, kw_only=True):
@@ -96,7 +109,7 @@ def run_node(launch: LaunchConfig) -> int:
     from services.supervisor.event_loop import SupervisorLoop
     from services.supervisor.log.banner import monitor_lines
     from services.supervisor.reload.reloader import Reloader
-    from services.supervisor.status.files import StatusFiles
+    from services.supervisor.status_files import StatusFiles
 
     status_files = StatusFiles(node, log, _open_run_dir(options, log))
     loop = SupervisorLoop(

@@ -37,6 +37,7 @@ from services.shared.process.signal_pipe import SignalPipe
 from services.shared.telemetry.log import Origin
 from services.supervisor.lifecycle.network_watch import NetworkWatch
 from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
+from services.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
 from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
 from services.supervisor.log.banner import ready_lines
@@ -44,10 +45,9 @@ from services.supervisor.log.writer import LogWriter
 from services.supervisor.maintenance_socket import MaintenanceSocket
 from services.supervisor.node.roles import JETSTREAM, RESOLVER
 from services.supervisor.node.state import Node
-from services.supervisor.process.role_process import RoleProcess, describe_exit, fork
 from services.supervisor.reload.coordinator import ReloadCoordinator
 from services.supervisor.reload.reloader import Reloader
-from services.supervisor.status.files import StatusFiles
+from services.supervisor.status_files import StatusFiles
 
 CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
 """How long a role may keep running after its control channel closes, before it is killed."""

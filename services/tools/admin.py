@@ -7,21 +7,27 @@ import asyncio
 import json
 import os
 from collections.abc import Mapping
-from typing import Final, TypedDict
+from typing import Final, TypedDict, get_args
 
 import msgspec
 from msgspec.structs import replace
 
-from services.shared.client.addresses import DEFAULT_PORT
 from services.shared.client.client import Client, RequestError, connect
 from services.shared.client.errors import CommandError
-from services.shared.client.local import select_local_node
-from services.shared.client.settings import ConnectionSettings, add_connection_options, read_flags, resolve_settings
+from services.shared.client.local import ask_supervisor, select_local_node
+from services.shared.client.settings import (
+    DEFAULT_PORT,
+    ConnectionSettings,
+    add_connection_options,
+    read_flags,
+    resolve_settings,
+)
+from services.shared.config.summary import Action, ConfigChanges
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, LocalNode, find_local_nodes
+from services.shared.process.maintenance import ReloadResponse
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
-from services.tools.local_config import describe_changes, fetch_changes, reload_node
 from services.tools.spread import Node, spread_clients
 
 ACTION_TIMEOUT_S: Final = 120.0
@@ -37,6 +43,32 @@ _ACTIONS: Final = {
 _WITHOUT_SYSTEM_USER: Final = (
     ". Without such a user, run the command beside the node, or restart it with `fleet { auto_finalize: true }`"
 )
+
+
+def fetch_changes(node: LocalNode) -> ConfigChanges:
+    """Return how the files differ from the configuration in use. Of separate roles, the one furthest behind counts."""
+    keys = [node.router, *(key for key in node.supervisors if key != node.router)]
+    answers = [ask_supervisor(key, "changes", ConfigChanges) for key in keys]
+    return max(answers, key=lambda changes: get_args(Action).index(changes.action))
+
+
+def describe_changes(changes: ConfigChanges) -> str:
+    """Return a line for the operator. It names files and options, but no secret."""
+    if changes.action == "none":
+        return "the configuration in use is that of the files"
+    if changes.action == "invalid":
+        return f"the files are not valid: {changes.reason}"
+    options = f" ({', '.join(changes.options)})" if changes.options else ""
+    way = "a reload applies that" if changes.action == "reload" else f"that needs a restart: {changes.reason}"
+    return f"changed: {', '.join(changes.paths)}{options}; {way}"
+
+
+def reload_node(node: LocalNode) -> str:
+    """Reload the configuration in every role, and wait until it is in effect. Raise CommandError."""
+    for key in node.supervisors:
+        if error := ask_supervisor(key, "reload", ReloadResponse).error:
+            raise CommandError(f"{key.server_name} keeps its configuration: {error}")
+    return "reloaded the configuration"
 
 
 class AdminResult(TypedDict):

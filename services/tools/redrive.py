@@ -16,8 +16,7 @@ from services.shared.client.redrive.sender import Sender
 from services.shared.client.settings import add_connection_options, resolve_settings
 from services.shared.process.command_line import add_json_option, command_parser
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.wire.jetstream_values import is_valid_name
-from services.shared.wire.metadata_keys import CAUSES
+from services.shared.wire.jetstream_values import CAUSES, is_valid_name
 from services.tools.command import progress, run_command
 
 

@@ -23,7 +23,7 @@ from services.shared.backup.requests import Fragment, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState, retry
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.stored_formats import PARTS_FORMAT
 
 FRAGMENT_OVERHEAD_BYTES: Final = 512

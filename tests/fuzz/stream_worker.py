@@ -9,8 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.staging import encode_engine_config
 from services.shared.config.options.node import Options
 from services.shared.engine import operations

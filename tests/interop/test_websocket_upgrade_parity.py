@@ -26,7 +26,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, UpgradeRules, upgrade_rules
-from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.options.listeners import WebsocketOptions
 
 DEADLINE_S = 10.0
 POLL_S = 0.01

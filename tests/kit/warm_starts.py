@@ -163,7 +163,7 @@ def enter_network(name: str) -> None:
 def run(request: dict[str, Any]) -> NoReturn:
     """Run the requested command in the forked child and exit."""
     from services.cli.main import main
-    from services.shared.process.fast_exit import exit_immediately
+    from services.shared.process.spawn import exit_immediately
 
     code = 70
     try:

@@ -9,7 +9,7 @@ from services.shared.backup.archive import END, MAGIC, encode_entry
 from services.shared.backup.reader import StreamBounds, open_backup, split_batches
 from services.shared.backup.requests import Fragment
 from services.shared.engine.native import S2Session
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from tests.durability.operated import OperatedCluster
 from tests.kit.jetstream import jetstream_client
 from tests.kit.tools import Tool

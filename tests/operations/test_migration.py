@@ -14,7 +14,7 @@ import trio
 
 from services.shared.backup.archive import encode_entry
 from services.shared.backup.requests import Fragment, ImportBatch
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.tools.migrate.freeze import MARKER_KEY, PAUSED_UNTIL
 from tests.durability.operated import OperatedCluster, try_request
 from tests.faults.lengths import is_long_run

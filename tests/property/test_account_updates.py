@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from services.resolver.activation import AccountActivator
-from services.router.config.account_changes import with_account_changes
-from services.router.config.compiler import compile_router_config
+from services.router.config.compiler import compile_router_config, with_account_changes
 from services.router.connections.connect_handler import RouterConfig
 from services.shared.config.jwt.account_changes import AccountTable
 from services.shared.config.jwt.active_accounts import parse_account_jwt, take_parsed

@@ -75,7 +75,7 @@ JSON_DECODERS: Final = re.compile(r"\bjson\.(?:loads?|JSONDecoder|decode|Decoder
 JSON_READERS: Final = (
     "services/shared/wire/untrusted_json.py",
     # These read only what the node's own engine has encoded, or its own files.
-    "services/jetstream_node/api/serving/info_templates.py",
+    "services/jetstream_node/api/serving/engine_reads.py",
     "services/jetstream_node/meta/state_machine.py",
     "services/jetstream_node/schema/decoding.py",  # only asks whether msgspec supports a type
     "services/jetstream_node/storage/",

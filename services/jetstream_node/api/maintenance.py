@@ -9,9 +9,9 @@ from typing import Final, Literal
 import msgspec
 import trio
 
-from services.jetstream_node.cluster.balance import balance_leaders
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.stepdown import balance_leaders
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler

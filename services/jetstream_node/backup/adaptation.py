@@ -9,10 +9,9 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.streams.overlap import find_overlaps
+from services.jetstream_node.streams.subject_index import find_overlaps
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 

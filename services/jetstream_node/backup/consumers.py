@@ -9,11 +9,9 @@ import msgspec
 from msgspec.structs import replace
 
 from services.jetstream_node.backup.adaptation import adapt_consumers
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import invalid_json
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry
 from services.shared.backup.consumers import (
     ConsumerState,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import format_label

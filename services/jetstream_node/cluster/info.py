@@ -10,8 +10,8 @@ from msgspec import Struct
 from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.config import Placement, StreamConfig
 from services.jetstream_node.schema.info import ClusterInfo, MoveInfo, MoveOrigin, MovePeer, MoveStatus
-from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.shared.engine.operations import FollowerStatus, RaftStatus
 from services.shared.system.jetstream_status import ApiBacklog, CatchUp, MetaClusterInfo, MetaSnapshot, PeerInfo
 from services.shared.wire.base62 import short_hash

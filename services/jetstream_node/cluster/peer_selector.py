@@ -2,23 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.cluster.stored_sizes import StoredSizes
 from services.jetstream_node.meta.entries import Voter
-from services.jetstream_node.meta.node_loads import NodeLoads, record_stream
-from services.jetstream_node.meta.placement import Candidate, available_bytes, select_peers
+from services.jetstream_node.meta.placement import Candidate, NodeLoads, available_bytes, record_stream, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
+from services.shared.cluster.reply_hashes import reply_hash
 from services.shared.wire.jetstream_errors import ErrorCode
+
+_PREFIX: Final = "_GR_."
+
+
+class StoredSizes:
+    """The last measured size of each stream, and the sum for each node and kind of storage.
+
+    Reservations cover only streams with `max_bytes`.
+    """
+
+    __slots__ = ("_by_group", "_by_node")
+
+    def __init__(self) -> None:
+        self._by_group: dict[int, int] = {}
+        self._by_node: Counter[tuple[int, str]] = Counter()
+
+    def update(self, streams: Iterable[Stream], measured: Mapping[int, int]) -> None:
+        """Take the sizes of a new measurement, by group. A stream that is not in it keeps its earlier size."""
+        earlier, self._by_group, self._by_node = self._by_group, {}, Counter()
+        for stream in streams:
+            self._by_group[stream.group] = measured.get(stream.group, earlier.get(stream.group, 0))
+            self.add_replicas(stream, stream.assignment.hosts)
+
+    def add_replicas(self, stream: Stream, nodes: Iterable[int]) -> None:
+        """Count a stream on further nodes, although they may not have copied it yet."""
+        for node_id in nodes:
+            self._by_node[node_id, stream.config.storage] += self._by_group.get(stream.group, 0)
+
+    def would_overfill(self, stream: Stream, node_id: int, *, capacity: int) -> bool:
+        """Return whether a new replica of the stream would take a node above `capacity` bytes."""
+        size = 0 if node_id in stream.assignment.hosts else self._by_group.get(stream.group, 0)
+        return size > 0 and self._by_node[node_id, stream.config.storage] + size > capacity
+
+
+def find_client_cluster(reply: bytes, clusters: Iterable[str], *, local: str) -> str:
+    """Return the one of `clusters` from which a request crossed a gateway, otherwise `local`."""
+    return next((name for name in clusters if reply.startswith(_PREFIX.encode() + reply_hash(name))), local)
 
 
 class PeerSelector:

@@ -1,14 +1,26 @@
-"""Selection of the next leader for a stepdown request."""
+"""Selects the next leader of a group, for a stepdown request or to spread the leaders evenly over the nodes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 
 from services.jetstream_node.meta.announcement import Announcement
+from services.jetstream_node.schema.config import Placement
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import Placement
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+
+
+def balance_leaders(candidates: Mapping[int, Sequence[int]]) -> dict[int, int]:
+    """Choose a leader for each group. Current leaders are ignored, so every node computes the same result."""
+    load: Counter[int] = Counter()
+    leaders = {}
+    for group in sorted(candidates, key=lambda group: (len(candidates[group]), group)):
+        if candidates[group]:
+            leaders[group] = min(candidates[group], key=lambda node: (load[node], node))
+            load[leaders[group]] += 1
+    return leaders
 
 
 def choose_transferee(placement: Placement, members: Sequence[Announcement], *, leader: int) -> int:

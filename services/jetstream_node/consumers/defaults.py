@@ -9,9 +9,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.jetstream_errors import ErrorCode
 

@@ -10,18 +10,20 @@ from msgspec.structs import replace
 
 from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
 from services.jetstream_node.consumers.filters import has_redundant_filter
-from services.jetstream_node.consumers.key_order import check_order_update
+from services.jetstream_node.consumers.metadata import check_order_key, check_order_update, parse_target
 from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
+    REQUIRED_LEVEL,
+    ConsumerConfig,
+    StreamConfig,
     metadata_size,
     with_api_level,
 )
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.subjects import is_too_long
+from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -40,6 +42,8 @@ _POLICIES: Final = {
     "by_start_sequence": "deliver by start sequence",
     "by_start_time": "deliver by start time",
 }
+_ANY_STREAM: Final = StreamConfig(num_replicas=REPLICAS_MAX)
+_NO_LIMITS: Final = JetStreamLimits()
 
 
 def get_filters(config: ConsumerConfig) -> list[str]:
@@ -306,3 +310,21 @@ def _is_same_instant(one: str, other: str) -> bool:
         return datetime.fromisoformat(one) == datetime.fromisoformat(other)
     except ValueError:  # unset, or not a calendar date
         return one == other
+
+
+def normalize_restored(config: ConsumerConfig, name: str, stream: str) -> ConsumerConfig:
+    """Check what must hold for any consumer, or raise ApiError.
+
+    Limits, the stream's subjects and the dead letter stream may all have changed since the consumer was created, so
+    the rules that depend on them do not apply.
+    """
+    if not name or config.durable_name not in ("", name):
+        raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
+    config = replace(config, name=name)
+    check_order_key(config)
+    parse_target(config, origin=stream)
+    normalized = normalize_config(config, stream=_ANY_STREAM, limits=_NO_LIMITS, existing=config)
+    # These two can differ from what a second normalization makes of them.
+    level = max(normalized.metadata[REQUIRED_LEVEL], "1" if config.metadata.get(REQUIRED_LEVEL) == "1" else "0")
+    max_ack_pending = config.max_ack_pending or normalized.max_ack_pending
+    return with_api_level(replace(normalized, max_ack_pending=max_ack_pending), int(level))

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, field
 
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import StreamConfig
 from services.shared.wire.go_json.decoding import variant_from_json
 from services.shared.wire.go_json.fields import Inline, OmitDefault
 

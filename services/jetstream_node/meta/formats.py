@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.metadata_keys import ORDER_KEY, SYNC_INTERVAL_KEY
+from services.shared.wire.jetstream_values import ORDER_KEY, SYNC_INTERVAL_KEY
 from services.shared.wire.stored_formats import (
     KEY_ORDER_FORMAT,
     SCHEDULES_FORMAT,

@@ -15,8 +15,8 @@ from msgspec.structs import asdict, replace
 
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord, Voter
-from services.jetstream_node.meta.node_loads import NodeLoads
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.meta.placement import NodeLoads
+from services.jetstream_node.schema.config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import OmitDefault

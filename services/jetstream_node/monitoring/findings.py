@@ -1,10 +1,11 @@
-"""Finds what is wrong with this node's streams, without describing the healthy ones."""
+"""Finds what is wrong with this node's streams and their backups, without describing the healthy ones."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import datetime
 from itertools import compress
 from operator import not_
 from typing import Final
@@ -15,20 +16,41 @@ from msgspec.structs import replace
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.monitoring.backup_ages import list_backup_ages
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.monitoring.survey import LISTED_MAX, Surveyor
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import Origins
 from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.system import reports
-from services.shared.system.sources import Source
+from services.shared.system.jetstream_status import Source
+from services.shared.system.reports import AccountBackup
+from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT
 
+BACKUPS_LISTED_MAX: Final = 1000
+OVERDUE_INTERVALS: Final = 1.5
+"""A run may take longer than the previous one, so a backup is not overdue after exactly one interval."""
 INCIDENT_S: Final = 3600
 """How long a repair, a loss or a recovery is reported."""
+
+
+def list_backup_ages(
+    accounts: Iterable[Account], machine: MetaStateMachine, *, interval_s: float, now_s: float
+) -> list[AccountBackup]:
+    """Return the oldest backups. `interval_s` is 0 if none are expected."""
+    if machine.store_format < BACKUP_TIMES_FORMAT:
+        return []
+    ages = []
+    for account in accounts:
+        last_s = machine.backups.get(account.name)
+        if account.streams and account.limits is not None and (last_s is not None or interval_s):
+            first = next(iter(account.streams.values()))
+            age_s = max(now_s - (last_s or datetime.fromisoformat(first.created).timestamp()), 0)
+            is_overdue = 0 < interval_s * OVERDUE_INTERVALS < age_s
+            ages.append(AccountBackup(account.name, age_s, has_backup=last_s is not None, is_overdue=is_overdue))
+    return sorted(ages, key=lambda each: -each.age_s)[:BACKUPS_LISTED_MAX]
 
 
 def list_sources(origins: Origins) -> list[Source]:

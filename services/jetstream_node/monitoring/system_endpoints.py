@@ -21,9 +21,8 @@ from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity
-from services.shared.system.encoding import encode_response
-from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
-from services.shared.system.requests import SystemServices, server_subjects
+from services.shared.system.jetstream_status import STREAM_ENDPOINTS
+from services.shared.system.requests import SystemServices, encode_response, server_subjects
 from services.shared.system.server_info import ServerInfo
 from services.shared.system.stream_lists import StreamzOptions
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary

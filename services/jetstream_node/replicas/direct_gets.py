@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Registry

@@ -10,17 +10,20 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
+from services.jetstream_node.streams.subjects import (
+    DeadLetterSubjects,
+    iter_consumer_subscriptions,
+    iter_stream_subscriptions,
+)
 from services.shared.engine import commands, queries
 from services.shared.engine.documents import ConsumerConfigJson
 from services.shared.engine.messages import KIND_BITS, PUBLISH, Subscription

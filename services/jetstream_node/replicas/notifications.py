@@ -10,7 +10,7 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.sourcing.divergence import HistoryChange
+from services.jetstream_node.sourcing.identity import HistoryChange
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.streams.advisories import from_notification
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream

@@ -15,9 +15,8 @@ from services.jetstream_node.cluster.info import (
     format_group_name,
 )
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.schema.config import encode_config
+from services.jetstream_node.schema.config import count_consumer_replicas, encode_config
 from services.jetstream_node.schema.info import Alternate, ClusterInfo, ConsumerInfo, Origins, StreamInfo
-from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Stream

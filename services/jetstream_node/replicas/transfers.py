@@ -1,13 +1,16 @@
-"""Stops the input of a group whose leadership this node transfers, so that no request fails (ADR-0059)."""
+"""Transfers the leadership of groups. Their input stops first, so that no request fails (ADR-0059)."""
 
 from __future__ import annotations
 
+import random
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.storage.stream_store import StreamStore
@@ -17,6 +20,7 @@ ACK_GRACE_S: Final = 0.05
 """Without claims, clients get this long to ack the messages that have been delivered."""
 REQUESTS_TIMEOUT_S: Final = 0.3
 """How long a transfer waits for the API requests that this node has accepted."""
+INTERVAL_S: Final = 1.0
 
 
 class _Transfer:
@@ -111,3 +115,18 @@ class LeaderTransfers:
         if group not in self._yielded:
             self._lifecycle.resume(group)
             self._claims.resume(group)
+
+
+async def migrate_leaders(
+    machine: MetaStateMachine, nodes: Membership, leaders: LeaderTracker, transfers: LeaderTransfers
+) -> None:
+    """Transfer leadership to connected peers until cancelled. A stream without such a peer keeps its leader."""
+    while True:
+        await trio.sleep(INTERVAL_S)
+        for account in nodes.local.disconnected_accounts:
+            connected = {node.node_id for node in nodes.online_nodes() if account not in node.disconnected_accounts}
+            for group, assignment in machine.by_group.items():
+                is_affected = assignment.account == account and leaders.is_leader(group)
+                if is_affected and (peers := sorted(connected.intersection(assignment.peers))):
+                    # A random choice spreads the leaders, and gets past a peer that cannot catch up.
+                    transfers.start(group, random.choice(peers))

@@ -10,7 +10,7 @@ from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.replica_counts import count_consumer_replicas
+from services.jetstream_node.schema.config import count_consumer_replicas
 from services.jetstream_node.streams.advisories import Advisory, leader_changed
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.process.batches import for_each_batch

@@ -14,9 +14,9 @@ from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.rpc import messages
+from services.jetstream_node.schema.config import count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Registry, Stream

@@ -12,7 +12,7 @@ from msgspec import Raw, Struct, field
 
 from services.jetstream_node.backup.consumers import RestoreStep
 from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
 from services.shared.engine.commands import LoadResult

@@ -6,9 +6,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamSource
 from services.jetstream_node.schema.errors import invalid_json
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.shared.engine.documents import ConsumerConfigJson, SourceJson, StreamConfigJson
 from services.shared.wire.go_json.decoding import decode_request, from_json
 from services.shared.wire.untrusted_json import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Raw, Struct
 
-from services.jetstream_node.schema.stream_config import Placement
+from services.jetstream_node.schema.config import Placement
 from services.shared.engine.queries import DeadLetterBacklog, PriorityGroupState, SequenceInfo, StreamState
 from services.shared.system.jetstream_status import PeerInfo
 from services.shared.wire.jetstream_values import ErrorInfo

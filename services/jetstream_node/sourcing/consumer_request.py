@@ -8,8 +8,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import StreamSource
+from services.jetstream_node.schema.config import ConsumerConfig, StreamSource
 from services.jetstream_node.sourcing.identity import build_identity_header
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import API_PREFIX

@@ -1,7 +1,11 @@
-"""Stream identities, which distinguish a recreated stream from its predecessor of the same name.
+"""Recognizes an origin stream that was recreated, or that has lost its tail.
 
-A source sends the identity it expects. On a mismatch the origin returns an error with the current identity, and the
-source restarts from the beginning.
+An identity distinguishes a stream from its predecessor of the same name. A source sends the identity it expects. On a
+mismatch the origin returns an error with the current identity, and the source restarts from the beginning.
+
+If the origin has lost its tail, a source goes back and copies the new messages. A mirror has given their sequences to
+the lost ones, so it differs from its origin for good. It records that in the identity field of its progress, for which
+a mirror has no other use.
 """
 
 from __future__ import annotations
@@ -9,16 +13,43 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from msgspec import Struct
+
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
 
+_DIFFERS_FROM: Final = "differs from "
 UNKNOWN: Final = "unknown"
 """Placeholder that matches no stream."""
 _HEADER: Final = "Nats-Stream-Identity"
 _HEADER_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity:([^\r\n]*)\r?$")
+
+
+class HistoryChange(Struct, frozen=True, kw_only=True):
+    """The origin's messages after `seq` have not been copied."""
+
+    seq: int
+    is_loss: bool
+    """The origin has used the next sequence again. Otherwise it was restored, and `seq` is the source's position."""
+
+
+def mark_mirror(*, equal_until: int) -> str:
+    """Return the identity of a mirror that equals its origin only up to this sequence."""
+    return f"{_DIFFERS_FROM}{equal_until + 1}"
+
+
+def describe_difference(identity: str) -> ApiError | None:
+    """Return the error of a mirror with this identity, if it differs from its origin."""
+    if not identity.startswith(_DIFFERS_FROM):
+        return None
+    return ApiError(
+        ErrorCode.MIRROR_SETUP_FAILED,
+        f"the mirror differs from its origin from sequence {identity.removeprefix(_DIFFERS_FROM)} on: the origin lost "
+        "messages or was recreated, and uses their sequences again; save what only the mirror holds, and recreate it",
+    )
 
 
 def compute_identity(stream: Stream) -> str:

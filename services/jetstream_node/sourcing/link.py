@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import random
 import time
-from typing import Final
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final, NamedTuple
 
 import trio
 from msgspec.structs import astuple, replace
 
+from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
-from services.jetstream_node.schema.stream_config import StreamSource
-from services.jetstream_node.sourcing.divergence import HistoryChange, describe_difference, mark_mirror
+from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
-from services.jetstream_node.sourcing.pacing import Pacer
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.sources import format_label
 from services.shared.engine import commands, queries
@@ -28,6 +30,9 @@ from services.shared.wire.go_json.encoding import encode_struct
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import ErrorInfo
 
+IN_FLIGHT_MAX: Final = 16
+HOLD_S: Final = 0.05
+"""How long an unanswered request counts as in flight. Origins that are down must not hold up the others."""
 REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
 """Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
 STALL_TIMEOUT_S: Final = 10.0
@@ -43,6 +48,35 @@ _TRANSIENT: Final = (ErrorCode.UNAVAILABLE, ErrorCode.CONSUMER_NAME_IN_USE)
 """An election, or a durable consumer that is still bound to the previous leader."""
 _JITTER: Final = (0.9, 1.1)
 _SECOND_NS: Final = 1e9
+
+
+class _Turn(NamedTuple):
+    ended: trio.Event
+    expires_at_s: float
+
+
+class Pacer:
+    """Lets requests start in the order of their arrival, with at most `IN_FLIGHT_MAX` recent ones unanswered."""
+
+    def __init__(self) -> None:
+        self._queue = trio.StrictFIFOLock()
+        self._turns: deque[_Turn] = deque()
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Wait until a request may start. It is in flight for the duration of the block."""
+        async with self._queue:
+            if len(self._turns) >= IN_FLIGHT_MAX:
+                if not (oldest := self._turns[0]).ended.is_set():
+                    with trio.move_on_at(oldest.expires_at_s):
+                        await oldest.ended.wait()
+                self._turns.popleft()
+            turn = _Turn(trio.Event(), trio.current_time() + HOLD_S)
+            self._turns.append(turn)
+        try:
+            yield
+        finally:
+            turn.ended.set()
 
 
 class Link:

@@ -15,15 +15,14 @@ import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.schema.decoding import decode_source
 from services.jetstream_node.schema.errors import as_api_error
 from services.jetstream_node.schema.info import Origins, SourceInfo
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
 from services.jetstream_node.sourcing.consumer_request import format_consumer_name
-from services.jetstream_node.sourcing.divergence import HistoryChange
-from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link, describe_source
+from services.jetstream_node.sourcing.identity import HistoryChange
+from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link, Pacer, describe_source
 from services.jetstream_node.sourcing.origin_client import OriginClient
-from services.jetstream_node.sourcing.pacing import Pacer
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources

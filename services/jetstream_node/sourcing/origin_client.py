@@ -8,15 +8,14 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.jetstream_node.schema.config import StreamSource
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.consumer_request import (
     build_consumer_request,
     format_api_subject,
     format_consumer_name,
 )
-from services.jetstream_node.sourcing.divergence import mark_mirror
-from services.jetstream_node.sourcing.identity import build_identity_header, parse_identity
+from services.jetstream_node.sourcing.identity import build_identity_header, mark_mirror, parse_identity
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.transport.requester import Requester, generate_token
 from services.shared.engine.queries import SourceView

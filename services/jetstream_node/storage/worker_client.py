@@ -14,8 +14,8 @@ import trio
 from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.staging import encode_engine_config
+from services.jetstream_node.streams.subjects import DeadLetterSubjects
 from services.shared.engine import operations
 from services.shared.engine.commands import Command
 from services.shared.engine.messages import Subscription

@@ -13,8 +13,8 @@ from msgspec import Struct
 
 from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.decoding import decode_stream_config
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES

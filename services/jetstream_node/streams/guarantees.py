@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import invalid_stream
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.metadata_keys import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY
+from services.shared.wire.jetstream_values import READS_KEY, STALE_READS_KEY, SYNC_INTERVAL_KEY
 
 
 def allows_stale_reads(config: StreamConfig) -> bool:

@@ -15,9 +15,9 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
-from services.jetstream_node.streams.overlap import find_overlaps
+from services.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
 from services.jetstream_node.streams.sources import list_sources
+from services.jetstream_node.streams.subject_index import find_overlaps
 from services.shared.subjects.tokens import covers, overlap
 from services.shared.subjects.transform import local_filter
 

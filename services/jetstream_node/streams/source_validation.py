@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from services.jetstream_node.schema.config import StreamConfig, StreamSource, SubjectTransformConfig
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
-from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle
 from services.jetstream_node.streams.sources import canonicalize, format_label, keep_encoding, list_sources
+from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
 from services.jetstream_node.streams.subjects import API_PREFIX, SUBJECT_BYTES_MAX, is_too_long
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error

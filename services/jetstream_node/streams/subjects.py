@@ -2,21 +2,45 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.messages import ACK, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
+from services.shared.engine.messages import ACK, DEAD_LETTER, FLOW, KIND_BITS, PUBLISH, PULL, Subscription
 from services.shared.wire.base62 import short_hash
+from services.shared.wire.internal_subjects import ClusterSubjects
 
+_ACCOUNT_HASH_CHARS: Final = 32
+"""The hash separates accounts, so it must be too long for a collision."""
 API_PREFIX: Final = "$JS.API."
 SUBJECT_BYTES_MAX: Final = 16 << 10
 """Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
 
 
 _hash_account: Final = lru_cache(1024)(short_hash)
+
+
+class DeadLetterSubjects:
+    """One subject per stream, in the `system` account."""
+
+    def __init__(self, subjects: ClusterSubjects, *, system: int | None) -> None:
+        self._subjects = subjects
+        self.system: Final = system
+
+    def prefix(self, account: str) -> str:
+        """Return the part of the subject that precedes the stream name."""
+        token = hashlib.sha256(account.encode()).hexdigest()[:_ACCOUNT_HASH_CHARS]
+        return f"{self._subjects.dead_letter_prefix}{token}."
+
+    def subscriptions(self, account: Account, stream: Stream) -> Iterator[Subscription]:
+        """Yield the subscription of a stream's leader."""
+        if self.system is not None and not is_staged(stream.config):
+            yield Subscription(
+                self.system, self.prefix(account.name) + stream.name, stream.group << KIND_BITS | DEAD_LETTER
+            )
 
 
 def is_too_long(subject: str) -> bool:

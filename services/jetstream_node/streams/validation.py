@@ -11,13 +11,13 @@ from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
+    StreamConfig,
+    SubjectTransformConfig,
     metadata_size,
     with_api_level,
 )
 from services.jetstream_node.schema.errors import ApiError, invalid_stream
-from services.jetstream_node.schema.stream_config import StreamConfig, SubjectTransformConfig
 from services.jetstream_node.streams.guarantees import check_guarantees
-from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.source_validation import (
     check_mirror_update,
@@ -26,14 +26,14 @@ from services.jetstream_node.streams.source_validation import (
     resolve_origins,
 )
 from services.jetstream_node.streams.staging import add_marker, is_staged, remove_marker
+from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
 from services.jetstream_node.streams.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error, local_filter
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.jetstream_values import is_valid_name
-from services.shared.wire.metadata_keys import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key
+from services.shared.wire.jetstream_values import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key, is_valid_name
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 

@@ -9,9 +9,8 @@ from starlette.requests import Request
 from services.monitor.cluster.quorum import compute_quorums
 from services.monitor.cluster.safe_stop import SafeToStopResult, check_safe_to_stop
 from services.monitor.cluster.stall import explain_stall
-from services.monitor.system.accounts import resolve_account
 from services.monitor.system.client import NOT_FOUND, UNAVAILABLE, ServerQueryClient
-from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report
+from services.monitor.system.reports import fetch_jetstream_reports, fetch_router_report, resolve_account
 from services.monitor.web.responses import HttpResponse, render_error, render_report
 
 EXPLAINED_MAX: Final = 10

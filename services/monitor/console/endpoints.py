@@ -26,7 +26,7 @@ from services.monitor.console.pages import (
     streams,
     subjects,
 )
-from services.monitor.console.pages.account_names import AccountNames
+from services.monitor.console.pages.accounts import AccountNames
 from services.monitor.console.pages.context import Context, NotFoundError, Parameters
 from services.monitor.console.pages.layout import Facts, Page, Tone
 from services.monitor.problems.watcher import ProblemWatcher, Result

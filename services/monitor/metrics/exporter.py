@@ -14,7 +14,7 @@ from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
 from services.monitor.metrics.exposition import Row, build_metric
-from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s, parse_uptime_s
 
 PREFIX: Final = "gnatsd"
 STREAMS_PREFIX: Final = "jetstream"

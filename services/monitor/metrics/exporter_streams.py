@@ -11,7 +11,7 @@ from typing import Any, Final
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exposition import Row, build_metric
-from services.monitor.metrics.time_parsing import parse_timestamp_s
+from services.monitor.metrics.shapes import parse_timestamp_s
 
 View = Mapping[str, Any]
 Labels = dict[str, str]

@@ -16,8 +16,8 @@ from prometheus_client.metrics_core import Metric
 from services.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
 from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, Row, build_metric
 from services.monitor.metrics.problems import collect_problem_metrics
+from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
 from services.monitor.metrics.streams import collect_stream_metrics, count_omitted
-from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s
 from services.monitor.problems.harm_checks import NodeReports
 from services.shared.process.node_usage import RoleUsage
 from services.shared.system.reports import JetStreamReport, Process, RouterReport

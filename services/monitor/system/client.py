@@ -19,7 +19,7 @@ from services.monitor.system.raw_json import join_object, split_object
 from services.monitor.system.shapes import Shape, instance_of
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
+from services.shared.system.jetstream_status import STREAM_ENDPOINTS
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json, parse_json
 
 ALL_SERVERS: Final = "*"

@@ -8,9 +8,17 @@ from typing import TypeVar
 
 import msgspec
 
-from services.monitor.system.client import BAD_GATEWAY, WRONG_SHAPE, ServerQueryClient, ServerRef, ServerReply
+from services.monitor.system.client import (
+    ACCOUNT_STATISTICS,
+    BAD_GATEWAY,
+    WRONG_SHAPE,
+    ServerQueryClient,
+    ServerRef,
+    ServerReply,
+)
 from services.monitor.system.shapes import bounded
-from services.monitor.system.views import Statistics
+from services.monitor.system.views import Accstatz, Statistics
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.system.reports import JetStreamReport, RouterReport
 
 T = TypeVar("T")
@@ -70,3 +78,20 @@ async def fetch_jetstream_reports(
     reachable = next(iter(found.values())).reachable if found else {}
     peers = [ServerRef(server_id, name) for name, server_id in reachable.items() if name not in names]
     return [*found.values(), *(await fetch_each(servers, peers, "GROUPZ", options, JetStreamReport)).values()]
+
+
+class AmbiguousAccountError(Exception):
+    """Several account JWTs have the name."""
+
+
+async def resolve_account(servers: ServerQueryClient, name: str) -> str:
+    """Return the ID of the account with this ID or JWT name. An unknown name is returned as it is."""
+    if name in ("", GLOBAL_ACCOUNT):
+        return GLOBAL_ACCOUNT
+    page = await fetch(servers, servers.local, ACCOUNT_STATISTICS, {"include_unused": True}, Accstatz) or Accstatz()
+    found = sorted(row.acc for row in page.account_statz or () if name in (row.acc, row.name))
+    if name in found or not found:
+        return name
+    if len(found) > 1:
+        raise AmbiguousAccountError(f"several accounts are named {name!r}; use one of the keys {', '.join(found)}")
+    return found[0]

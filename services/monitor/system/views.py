@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
+from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import Rates
-from services.shared.system.sources import Source
 from services.shared.wire.jetstream_values import SequencePair
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from html import escape
+from typing import Final
 from urllib.parse import quote
 
 from starlette.applications import Starlette
@@ -12,10 +14,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from services.monitor.system.accounts import AmbiguousAccountError
 from services.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerError, ServerQueryClient
+from services.monitor.system.reports import AmbiguousAccountError
 from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
-from services.monitor.web.index_page import render_index_page
 from services.monitor.web.query import QueryError
 from services.monitor.web.remotes_health import check_remotes
 from services.monitor.web.responses import (
@@ -27,11 +28,45 @@ from services.monitor.web.responses import (
     render_replies,
     render_reply,
 )
+from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
+_LINKS: Final = (
+    ("ui", "Console"),
+    ("problems", "Problems"),
+    ("varz", "General"),
+    ("jsz", "JetStream"),
+    ("connz", "Connections"),
+    ("accountz", "Accounts"),
+    ("accstatz", "Account statistics"),
+    ("subsz", "Subscriptions"),
+    ("routez", "Routes"),
+    ("leafz", "Leafnodes"),
+    ("gatewayz", "Gateways"),
+    ("raftz", "Raft groups"),
+    ("healthz", "Health"),
+    ("safe-to-stop", "Can this node be stopped?"),
+    ("why/quorum", "Degraded Raft groups"),
+    ("metrics", "Prometheus metrics"),
+    ("debug/vars", "Variables"),
+)
+_STYLE: Final = (
+    "body{font-family:system-ui,sans-serif;margin:2em}a{display:block;padding:.2em 0;color:#334}small{color:#889}"
+)
 Handler = Callable[[Request], Awaitable[HttpResponse | Response]]
 """A request handler. It returns an `HttpResponse`, or a Starlette response if it needs more, such as streaming."""
 Guard = Callable[[Request], Awaitable[HttpResponse | None]]
 """Returns the refusal of a request, if there is one."""
+
+
+def render_index_page(*, server_name: str, prefix: str) -> bytes:
+    """Render the index page. Links are relative, so `prefix` is the last segment of the base path."""
+    links = "\n".join(f'<a href="./{prefix}{path}">{title}<small> /{path}</small></a>' for path, title in _LINKS)
+    versions = f"{PRODUCT} {PRODUCT_VERSION}, compatible with nats-server {COMPATIBLE_RELEASE}"
+    return (
+        f'<!doctype html>\n<html lang="en">\n<head><meta charset="utf-8"><title>{escape(server_name)}</title>'
+        f"<style>{_STYLE}</style></head>\n<body>\n<h1>{escape(server_name)}</h1>\n<p>{versions}</p>\n{links}\n"
+        '<a href="https://docs.nats.io/running-a-nats-service/nats_admin/monitoring">Help</a>\n</body>\n</html>\n'
+    ).encode()
 
 
 class _AnyMethodEndpoint:

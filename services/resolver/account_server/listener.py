@@ -10,9 +10,8 @@ from functools import partial
 import trio
 
 from services.resolver.account_server.accounts import AccountService
-from services.resolver.account_server.site import Site
-from services.resolver.account_server.trio_calls import TrioCalls
-from services.shared.config.options.account_server import AccountServerOptions
+from services.resolver.account_server.site import Site, TrioCalls
+from services.shared.config.options.operators import AccountServerOptions
 from services.shared.net.https import build_tls_context, verify_peers
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 from services.shared.telemetry.boundary import report_internal_error

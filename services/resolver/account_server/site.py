@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from functools import partial
 from http import HTTPStatus
-from typing import Final
+from typing import Final, TypeVar
 
+import trio
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.middleware.cors import CORSMiddleware
@@ -17,11 +21,11 @@ from starlette.routing import Route
 
 from services.resolver.account_server.accounts import AccountService, RequestError
 from services.resolver.account_server.responses import build_jwt_response, build_pack_response, has_flag
-from services.resolver.account_server.trio_calls import TrioCalls
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.identity.jwt_validation import TOKEN_CHARS_MAX
 from services.shared.wire.quote import quote
 
+T = TypeVar("T")
 BODY_BYTES_MAX: Final = TOKEN_CHARS_MAX
 BODY_TIMEOUT_S: Final = 5.0
 UPLOAD_BYTES_MAX: Final = 32 * BODY_BYTES_MAX
@@ -40,6 +44,42 @@ POST /jwt/v1/accounts/KEY  store the JWT in the body and send it to the servers
 GET  /jwt/v1/pack?max=N    one KEY|JWT line per account
 GET  /healthz              200 while the resolver responds
 """
+
+
+class TrioCalls:
+    """Create it in the trio thread. The listener's connection limit bounds the number of pending calls."""
+
+    def __init__(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        self._sender, self._receiver = trio.open_memory_channel[Callable[[], Awaitable[None]]](math.inf)
+
+    async def serve(self) -> None:
+        """Run calls concurrently until cancelled."""
+        async with trio.open_nursery() as nursery:
+            async for call in self._receiver:
+                nursery.start_soon(call)
+
+    async def run(self, function: Callable[[], Awaitable[T]]) -> T:
+        """From asyncio, run `function` in trio. Return its result or raise its exception."""
+        result: Future[T] = Future()
+        result.set_running_or_notify_cancel()  # The call completes even if the request is cancelled.
+
+        async def call() -> None:
+            try:
+                result.set_result(await function())
+            except Exception as error:
+                result.set_exception(error)
+
+        self._token.run_sync_soon(self._sender.send_nowait, call)
+        return await asyncio.wrap_future(result)
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """From asyncio, run `function` in trio without waiting for it."""
+        self._token.run_sync_soon(function)
+
+    async def ping(self) -> None:
+        """From asyncio, wait until the trio thread responds."""
+        await self.run(trio.lowlevel.checkpoint)
 
 
 class Site:

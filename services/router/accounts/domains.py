@@ -13,7 +13,7 @@ from services.shared.accounts.registry import jetstream_limits_by_account
 from services.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.shared.config.options.mappings import SubjectMapping
+    from services.shared.config.options.accounts import SubjectMapping
 
 _REQUESTS: Final = ("INFO", "STREAM.>", "CONSUMER.>", "DIRECT.>", "META.>", "SERVER.>", "ACCOUNT.>")
 _STORES: Final = ("$KV.>", "$OBJ.>")
@@ -48,7 +48,7 @@ def _unprefixed(domain: str) -> dict[str, str]:
 
 
 def _mappings(destinations: Mapping[str, str]) -> tuple[SubjectMapping, ...]:
-    from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+    from services.shared.config.options.accounts import MappingDestination, SubjectMapping
 
     return tuple(
         SubjectMapping(source=source, destinations=(MappingDestination(subject=subject),))

@@ -6,5 +6,5 @@
 - `callout`: logins that an external service decides.
 - `recheck`, `jwt_recheck`: reauthorization after a config reload.
 
-Only `deferred`, `account_lookup` and `expiry_timer` wait or read a clock.
+Only `login_waits` and `expiry_timer` wait or read a clock.
 """

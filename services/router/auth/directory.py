@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from services.router.auth.errors import AuthConfigError
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
-from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
 from services.shared.identity.distinguished_names import DistinguishedName, parse_name
 from services.shared.identity.errors import NameSyntaxError
 from services.shared.identity.permissions import UNLIMITED, Permissions
@@ -27,10 +27,9 @@ if TYPE_CHECKING:
     from services.router.auth.jwt_validation import JwtCredentials
     from services.shared.config.options.accounts import AccountClaims, AccountOptions
     from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
-    from services.shared.config.options.mqtt import MqttOptions
+    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from services.shared.config.options.node import Options
     from services.shared.config.options.tls import TlsOptions
-    from services.shared.config.options.websocket import WebsocketOptions
 
 SYNTHETIC_SECRET_CHARS: Final = 8
 

@@ -7,27 +7,87 @@ it.
 
 from __future__ import annotations
 
+import hashlib
+from collections import OrderedDict
+from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
+import msgspec
 from msgspec import Struct
 
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
 from services.router.auth.user_template import expand_template
-from services.router.auth.verified_jwts import VerifiedJwts
-from services.shared.config.jwt.limit_tags import tagged_user_usage
+from services.shared.config.jwt.account_claims import tagged_user_usage
 from services.shared.config.options.accounts import AccountClaims
-from services.shared.identity import revocations
+from services.shared.identity import claim_rules
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, get_claim
+from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
-from services.shared.wire.untrusted_json import parse_json
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json, parse_json
+
+CACHE_BYTES_MAX: Final = 16 << 20
+"""About 16,000 typical users."""
+ENTRY_OVERHEAD_BYTES: Final = 200
+
+
+class VerifiedJwts:
+    """An LRU cache of encoded claims, by the SHA-256 digest of the token.
+
+    Verification depends on the token alone. Everything that can change (trust, expiry, revocation, limits) is checked
+    by the caller on every login.
+    """
+
+    __slots__ = ("_bytes_free", "_claims")
+
+    def __init__(self, *, bytes_max: int = CACHE_BYTES_MAX) -> None:
+        self._claims: OrderedDict[bytes, bytes] = OrderedDict()
+        self._bytes_free = bytes_max
+
+    def verify(self, token: str) -> Claims:
+        """Return the claims of a user JWT. Raise ClaimsError for a bad format, signature or type."""
+        digest = hashlib.sha256(token.encode(errors="surrogatepass")).digest()
+        if (encoded := self._claims.get(digest)) is not None:
+            self._claims.move_to_end(digest)
+            with suppress(InvalidJsonError):  # An unknown claim can hold a number that msgspec does not read.
+                return decode_json(encoded, Claims)
+        claims = verify_jwt(token, "user")
+        if encoded is None:
+            self._add(digest, msgspec.json.encode(claims))
+        return claims
+
+    def _add(self, digest: bytes, encoded: bytes) -> None:
+        self._claims[digest] = encoded
+        self._bytes_free -= len(encoded) + ENTRY_OVERHEAD_BYTES
+        while self._bytes_free < 0:
+            self._bytes_free += len(self._claims.popitem(last=False)[1]) + ENTRY_OVERHEAD_BYTES
+
 
 SECOND_NS: Final = 1_000_000_000
 
 _verified: Final = VerifiedJwts()
+
+
+def window_end_ns(limits: UserLimits, *, now_ns: int) -> int | None:
+    """Return the latest end of the open windows, or None if none is open. The time zone defaults to the server's."""
+    zone = ZoneInfo(limits.times_location) if limits.times_location else None
+    now = datetime.fromtimestamp(now_ns / SECOND_NS, tz=zone)
+    midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
+    ends_ns = []
+    for window in limits.times:
+        start, end = (midnight + timedelta(seconds=second) for second in (window.start_s, window.end_s))
+        if start > end:  # spans midnight
+            if now < end:
+                start -= timedelta(days=1)
+            else:
+                end += timedelta(days=1)
+        if start < now < end:
+            ends_ns.append(int(end.timestamp()) * SECOND_NS)
+    return max(ends_ns, default=None)
 
 
 class InvalidJwtError(ValueError):
@@ -135,7 +195,7 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
 
 def is_revoked(claims: Claims, account: AccountClaims) -> bool:
     """Return whether a revocation for this user, or for all users, covers the JWT's issue time."""
-    return revocations.is_revoked(account.revocations, claims.subject, issued_s=claims.issued_s)
+    return claim_rules.is_revoked(account.revocations, claims.subject, issued_s=claims.issued_s)
 
 
 def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
@@ -181,8 +241,6 @@ def _earliest_expiry(
     if account.expires_s:
         expiries.append((account.expires_s * SECOND_NS, errors.ACCOUNT_AUTHENTICATION_EXPIRED))
     if limits.times:
-        from services.router.auth.time_windows import window_end_ns  # Lazy import: rarely used.
-
         end_ns = window_end_ns(limits, now_ns=now_ns)
         if end_ns is None:
             raise InvalidJwtError("Outside connect times")

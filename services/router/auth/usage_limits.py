@@ -6,7 +6,7 @@ import hashlib
 from typing import Final
 
 from services.router.auth.result import Authorized, min_limit
-from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
 from services.shared.engine.handover import RateLimit
 
 USER_CONNECTIONS_EXCEEDED: Final = "maximum user active connections exceeded"

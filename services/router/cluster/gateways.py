@@ -21,8 +21,7 @@ from services.shared.cluster.reply_hashes import gateway_reply_prefix, reply_has
 from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES
 from services.shared.config.options.gateway import GatewayOptions
 from services.shared.config.options.node import Options
-from services.shared.config.urls.host_port import is_ip_address
-from services.shared.config.urls.routes import parse_gateway_url
+from services.shared.config.urls import is_ip_address, parse_gateway_url
 from services.shared.engine.handover import Admission, RemoteServer, TimeoutOverrides
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers

@@ -31,7 +31,7 @@ from services.shared.wire.close_reasons import CloseReason
 if TYPE_CHECKING:
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.gateways.service import GatewayService, GatewayTls
-    from services.shared.cluster.links.backoff import ErrorReporting
+    from services.shared.cluster.links.dial import ErrorReporting
     from services.shared.cluster.links.tls import LinkTls
     from services.shared.cluster.routes.engine_transport import EngineRouteTransport
     from services.shared.cluster.routes.local_server import LocalServer
@@ -235,6 +235,6 @@ class ClusterService:
 
 
 def _error_reporting(options: Options) -> ErrorReporting:
-    from services.shared.cluster.links.backoff import ErrorReporting
+    from services.shared.cluster.links.dial import ErrorReporting
 
     return ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports)

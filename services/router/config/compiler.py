@@ -5,8 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from msgspec.structs import replace
 
 from services.router.accounts.domains import domain_mappings
 from services.router.accounts.imports import imports_by_account
@@ -15,10 +18,10 @@ from services.router.config.advertise import advertised_address, connect_urls, l
 from services.router.config.tracing import traces_by_account
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info import InfoTemplate, ServerInfo
-from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.accounts.restricted_reads import restricted_accounts
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, restricted_accounts
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
-from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
+from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.native import Mappings
@@ -33,8 +36,40 @@ if TYPE_CHECKING:
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.tls import TlsOptions
 
+_T = TypeVar("_T")
 JETSTREAM_API_LEVEL: Final = 5
 _GENERATED_NAME_CHARS: Final = 22
+
+
+def with_account_changes(
+    config: RouterConfig, changes: AccountChanges, *, table: AccountTable, compile: Callable[[Options], RouterConfig]
+) -> RouterConfig:
+    """Return `config` with `changes`, which `table` must already have. `compile` may raise ValueError."""
+    names, directory = changes.names, config.directory
+    referenced = {imported.account for account in changes.accounts for imported in account.service_imports}
+    others = filter(None, map(table.by_name.get, referenced.union([table.options.system_account]).difference(names)))
+    exporters = (replace(account, stream_imports=(), service_imports=()) for account in others)
+    compiled = compile(replace(table.options, accounts=(*changes.accounts, *exporters)))
+    assert isinstance(directory.accounts, MappingProxyType), "its `copy` is many times faster than `dict`"
+    accounts = _updated(directory.accounts.copy(), names, compiled.directory.accounts)
+    return replace(
+        config,
+        directory=replace(directory, accounts=MappingProxyType(accounts)),
+        mappings=_updated(dict(config.mappings), names, compiled.mappings),
+        imports=_updated(dict(config.imports), names, compiled.imports),
+        traces=_updated(dict(config.traces), names, compiled.traces),
+        restricted_accounts=config.restricted_accounts.difference(names) | compiled.restricted_accounts,
+    )
+
+
+def _updated(values: dict[str, _T], names: Iterable[str], source: Mapping[str, _T]) -> dict[str, _T]:
+    """Make `values` agree with `source` for these names, and return it."""
+    for name in names:
+        if (value := source.get(name)) is None:
+            values.pop(name, None)
+        else:
+            values[name] = value
+    return values
 
 
 def engine_accepts_clients(options: Options) -> bool:

@@ -77,7 +77,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
         imports = self.imports.get(account)
         if imports is None or not imports.shares:
             return None
-        from services.router.connections.client_info import encode_client_info  # Lazy import: rarely used.
+        from services.router.connections.client_details import encode_client_info  # Lazy import: rarely used.
 
         return encode_client_info(client, user=user, server_name=self.server_name)
 

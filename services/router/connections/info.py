@@ -6,6 +6,7 @@ omission match nats-server so that recorded transcripts can be compared.
 
 from __future__ import annotations
 
+import base64
 import json
 from collections.abc import Callable
 from typing import Final
@@ -13,10 +14,18 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+NONCE_ENTROPY_BYTES: Final = 11
 CLIENT_PROTOCOL: Final = 1
 _SUFFIX: Final = b"} \r\n"
 _UNSAFE: Final = {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 _UNSAFE_TABLE: Final = str.maketrans(_UNSAFE)
+
+
+def encode_nonce(entropy: bytes) -> bytes:
+    """Encode 11 random bytes as a 15-character nonce. Clients sign the encoded form."""
+    if len(entropy) != NONCE_ENTROPY_BYTES:
+        raise ValueError(f"a nonce requires {NONCE_ENTROPY_BYTES} bytes, found {len(entropy)}")
+    return base64.urlsafe_b64encode(entropy).rstrip(b"=")
 
 
 class ServerInfo(Struct, frozen=True, kw_only=True):

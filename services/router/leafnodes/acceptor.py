@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
-from services.router.auth.nonces import NONCE_ENTROPY_BYTES, encode_nonce
+from services.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.pending import TransportInfo
 from services.router.leafnodes.protocol import LINE_BYTES_MAX, parse_hub_info
@@ -24,7 +24,7 @@ from services.router.leafnodes.registry import describe_tls
 from services.router.listeners.tls_handshake import HandshakeFailed, Plaintext, TlsListenerConfig, negotiate_tls
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
 from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import CompressionOptions
 from services.shared.engine.handover import Admission
 from services.shared.engine.native import ForwardingEngine, TlsSession
 from services.shared.identity.certificates import PeerCertificate

@@ -20,11 +20,10 @@ from services.router.auth.logins import Login
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, ConnectionLimits, Rejected
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
-from services.router.leafnodes.admission import check_leafnode, reject_leafnode
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.pending import PendingLeaf, TransportInfo
-from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions
+from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions, check_leafnode, reject_leafnode
 from services.router.leafnodes.protocol import (
     HubInfo,
     LeafConnect,
@@ -49,7 +48,7 @@ from services.shared.engine.native import CompiledPermissions
 from services.shared.engine.rules import compile_permissions
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
-from services.shared.net.pins import UNPINNED_TEXT, matches_pins
+from services.shared.net.tls import UNPINNED_TEXT, matches_pins
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
@@ -14,7 +15,6 @@ from msgspec.structs import replace
 
 from services.router.leafnodes.credentials import Secret, parse_credentials
 from services.router.leafnodes.hub_switch import HUB_DELAY_S, HubSwitch
-from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import (
     LeafEstablished,
     LeafFailed,
@@ -32,7 +32,7 @@ from services.shared.cluster.links.handshake_io import (
 from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
+from services.shared.config.urls import LeafUrl, parse_leaf_url
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
@@ -49,6 +49,27 @@ _DELAYS: Final = (
     ("minimum version required", 5.0),
 )
 """Reconnect delay by error message."""
+
+
+class RemoteOutages:
+    """Passes the affected accounts to `on_change`."""
+
+    def __init__(self) -> None:
+        self._remotes: Counter[str] = Counter()
+        self.on_change: Callable[[frozenset[str]], None] = lambda accounts: None
+
+    async def report(self, account: str, delay_ns: int) -> None:
+        """After the delay, count one of the account's remotes as disconnected until cancelled."""
+        await trio.sleep(max(delay_ns, 0) / 1e9)
+        self._adjust(account, 1)
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._adjust(account, -1)
+
+    def _adjust(self, account: str, delta: int) -> None:
+        self._remotes[account] += delta
+        self.on_change(frozenset(+self._remotes))
 
 
 def reconnect_delay(text: str) -> float:

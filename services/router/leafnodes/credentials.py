@@ -9,10 +9,9 @@ from typing import Final
 from msgspec import Struct
 
 from services.router.leafnodes.protocol import ConnectCredentials
-from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.config.urls import LeafUrl
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
-from services.shared.identity.decorated import find_decorated
-from services.shared.identity.nkeys import public_key, sign
+from services.shared.identity.nkeys import find_decorated, public_key, sign
 from services.shared.telemetry.redaction import repr_without
 
 _SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)

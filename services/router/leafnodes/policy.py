@@ -1,4 +1,4 @@
-"""Leafnode authentication and permission policy, compiled from the options."""
+"""Leafnode authentication and permission policy, and the checks of an authenticated leafnode's CONNECT."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ from services.router.auth.directory import (
     User,
     UserKind,
 )
+from services.router.auth.result import Rejected
+from services.router.leafnodes.protocol import LeafConnect
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
 from services.shared.config.options.node import Options
@@ -26,12 +28,18 @@ from services.shared.engine.handover import TimeoutOverrides
 from services.shared.engine.limits import peer_timeouts
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.subjects.permission_entries import split_entry
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
 
 JETSTREAM_SUBJECTS: Final = ("$JS.API.>", "$KV.>", "$OBJ.>")
 SYSTEM_JETSTREAM_SUBJECTS: Final = (*JETSTREAM_SUBJECTS, "$JSC.>", "$NRG.>")
 """Subjects denied on a leafnode connection unless both sides share a JetStream domain."""
 
 _VERSION: Final = re.compile(r"v?([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
+SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
+RESERVED_CLUSTER: Final = "cluster name is reserved"
+SAME_CLUSTER: Final = "remote leafnode has same cluster name"
+WRONG_PORT: Final = "attempted to connect to leaf node port"
 
 
 class LeafPolicy(Struct, frozen=True, kw_only=True):
@@ -191,3 +199,27 @@ def with_denied(permissions: Permissions, *, incoming: tuple[str, ...], outgoing
 def _add_denied(permission: SubjectPermission | None, denied: tuple[str, ...]) -> SubjectPermission:
     base = permission or SubjectPermission()
     return SubjectPermission(allow=base.allow, deny=tuple(dict.fromkeys((*base.deny, *denied))))
+
+
+def reject_leafnode(reason: CloseReason, text: str) -> Rejected:
+    """Reject an authenticated leafnode. `text` is both sent and logged."""
+    return Rejected(err_text=text, close_reason=reason, log_text=text)
+
+
+def check_leafnode(connect: LeafConnect, *, policy: LeafPolicy, cluster: str) -> Rejected | None:
+    """Return the first reason to reject the leafnode, in nats-server's order. `cluster` is the local cluster name."""
+    if connect.lang:
+        return reject_leafnode(CloseReason.INCORRECT_PORT, WRONG_PORT)
+    if " " in connect.cluster:
+        return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, SPACES_IN_CLUSTER)
+    if connect.cluster == "_":
+        return reject_leafnode(CloseReason.PROTOCOL_VIOLATION, RESERVED_CLUSTER)
+    if policy.is_too_old(connect.version):
+        text = f"connection rejected since minimum version required is {quote(policy.min_version)}"
+        return reject_leafnode(CloseReason.MINIMUM_VERSION_REQUIRED, text)
+    if connect.gateway:
+        text = f"Rejecting connection from gateway {quote(connect.gateway)} on the leafnode port"
+        return reject_leafnode(CloseReason.WRONG_GATEWAY, text)
+    if connect.cluster and connect.cluster == cluster:
+        return reject_leafnode(CloseReason.CLUSTER_NAMES_IDENTICAL, SAME_CLUSTER)
+    return None

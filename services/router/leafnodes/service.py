@@ -13,10 +13,9 @@ from msgspec.structs import replace
 from services.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
 from services.router.leafnodes.client_details import describe_leafnode, describe_pending_leafnode
 from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.connector import HubConnection, RemoteConnector
+from services.router.leafnodes.connector import HubConnection, RemoteConnector, RemoteOutages
 from services.router.leafnodes.credentials import Secret, build_credentials
 from services.router.leafnodes.hub_switch import HubSwitch
-from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import (
@@ -30,10 +29,10 @@ from services.router.leafnodes.protocol import (
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls
 from services.router.listeners.accept import accept_loop
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.links.backoff import ErrorReporting
+from services.shared.cluster.links.dial import ErrorReporting
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.config.urls import LeafUrl
 from services.shared.engine.native import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls_checks import ChecksFor, no_checks

@@ -16,7 +16,7 @@ from services.router.leafnodes.protocol import LocalServerInfo
 from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
 from services.router.lifecycle.core import RouterCore
 from services.router.listeners.config import compile_leafnode_tls
-from services.shared.cluster.links.backoff import ErrorReporting
+from services.shared.cluster.links.dial import ErrorReporting
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
 from services.shared.net.tls import build_tls_client

@@ -17,7 +17,7 @@ from services.shared.cluster.links.dial import LinkError, format_socket_error
 from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
+from services.shared.config.urls import LeafUrl, parse_leaf_url
 from services.shared.engine.handover import WsOptions
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
 from services.shared.engine.native import TlsError, WebsocketSession

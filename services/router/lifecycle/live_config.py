@@ -66,7 +66,7 @@ class LiveConfig:
     def change_accounts(self, changes: AccountChanges) -> None:
         """Apply changed accounts and reauthorize their clients. Raise ValueError if they are invalid."""
         # Lazy imports: only needed with a resolver.
-        from services.router.config.account_changes import with_account_changes
+        from services.router.config.compiler import with_account_changes
         from services.shared.config.jwt.account_changes import AccountTable
 
         table = self._accounts = self._accounts or AccountTable(self._options)

@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.auth.nonces import NONCE_ENTROPY_BYTES
+from services.router.connections.info import NONCE_ENTROPY_BYTES
 from services.router.connections.metadata import PendingClient, as_visitor
 from services.router.listeners.client_setup import PLAIN, ClientSetup
 from services.router.listeners.proxy_handshake import receive_proxy_header
@@ -27,21 +27,52 @@ from services.router.listeners.tls_handshake import (
     TlsListenerConfig,
     negotiate_tls,
 )
-from services.router.websocket.handshake import upgrade
-from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeRules
+from services.router.websocket.upgrade import (
+    NeedMore,
+    UpgradeAccepted,
+    UpgradeKind,
+    UpgradeMachine,
+    UpgradeRejected,
+    UpgradeRules,
+)
 from services.shared.engine.handover import WsOptions
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
 from services.shared.engine.native import TlsError
 from services.shared.identity.errors import CertificateError
-from services.shared.net.pins import UNPINNED_TEXT, matches_pins
-from services.shared.net.tls import SecureStream
+from services.shared.net.tls import UNPINNED_TEXT, ByteStream, SecureStream, matches_pins, send_all
 from services.shared.role_link.console import Visitor
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
+READ_BYTES: Final = 4096
+DEFAULT_TIMEOUT_S: Final = 10.0
+"""Used when `handshake_timeout` is not set, so that idle connections cannot stay open indefinitely."""
 BROWSER_FRAME_BYTES: Final = 4096
 """Maximum size of a frame sent to a browser."""
+
+
+async def upgrade(stream: ByteStream, rules: UpgradeRules, *, received: bytes = b"") -> UpgradeAccepted | str:
+    """Run the upgrade and return its result or an error message. Raise OSError if the connection fails.
+
+    `received` is input that has been read already.
+    """
+    machine = UpgradeMachine(rules)
+    with trio.move_on_after(rules.options.handshake_timeout_ns / 1e9 or DEFAULT_TIMEOUT_S):
+        while True:
+            data, received = received or await stream.recv(READ_BYTES), b""
+            if not data:
+                return "closed before the upgrade"
+            match machine.receive(data):
+                case NeedMore():
+                    continue
+                case UpgradeRejected(response=response, reason=reason):
+                    await send_all(stream, response)
+                    return reason
+                case UpgradeAccepted() as accepted:
+                    await send_all(stream, accepted.response)
+                    return accepted
+    return "timed out waiting for the upgrade request"
 
 
 class ListenerConfig(Struct, frozen=True, kw_only=True):

@@ -18,8 +18,7 @@ from services.router.listeners.proxy_protocol import SourceAddress
 from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.shared.engine.native import TlsServer, TlsSession
-from services.shared.net.handshake_socket import HandshakeSocket
-from services.shared.net.round_trips import allowance_s
+from services.shared.net.layered_stream import allowance_s
 from services.shared.net.tls import READ_BYTES, ByteStream, TlsHandshakeError, send_all, tls_handshake
 from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
 from services.shared.telemetry.log import Level
@@ -27,6 +26,35 @@ from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 TIMEOUT_TEXT: Final = "TLS handshake timeout"
+
+
+class HandshakeSocket:
+    """A `ByteStream` whose `recv` waits before it reads, and whose `send` is a checkpoint only if it has to wait."""
+
+    __slots__ = ("_socket",)
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._socket = connection
+
+    async def recv(self, bufsize: int, /) -> bytes:
+        while True:
+            await trio.lowlevel.wait_readable(self._socket)
+            try:
+                return self._socket.recv(bufsize, socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                continue
+
+    async def send(self, data: bytes, /) -> int:
+        while not (sent := self.send_nowait(data)) and data:
+            await trio.lowlevel.wait_writable(self._socket)
+        return sent
+
+    def send_nowait(self, data: bytes) -> int:
+        """Send what fits into the socket's buffer and return its length."""
+        try:
+            return self._socket.send(data, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return 0
 
 
 class TlsListenerConfig(Struct, frozen=True, kw_only=True):

@@ -2,25 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from services.router.connections.info_updates import encode_info_update
 from services.router.monitoring.pages import connz
 from services.router.monitoring.pages.certificates import CertificateInfo, render_certificates
-from services.router.monitoring.pages.connz import ConnzOptions
-from services.router.monitoring.pages.subscriptions import SubscriptionLists, render_subscriptions
+from services.router.monitoring.pages.connz import ConnzOptions, Row
+from services.router.monitoring.pages.subsz import SubscriptionLists, render_subscriptions
 from services.router.monitoring.pages.user_info import UserInfo, user_info
-from services.router.monitoring.rate_meter import RateMeter
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.subjects.tokens import overlap
+from services.shared.system.reports import Rates
 from services.shared.system.request_options import RequestOptions
 from services.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.go_json.fields import Uint64
+from services.shared.wire.times import SECOND_NS
+
+INTERVAL_MIN_NS: Final = SECOND_NS
+INTERVAL_MAX_NS: Final = 60 * SECOND_NS
+
+
+class _Reading(NamedTuple):
+    """`counters` follow the fields of `Rates`."""
+
+    time_ns: int
+    counters: tuple[int, ...]
+    rates: Rates | None
+
+
+class RateMeter:
+    """Keeps the last reading of each connection that a request has covered."""
+
+    def __init__(self) -> None:
+        self._readings: dict[int, _Reading] = {}
+        self._pruned_ns = 0
+
+    def measure(self, rows: Iterable[Row], now_ns: int) -> None:
+        """Give each row its rates since its last reading. The first reading of a connection gives none."""
+        if abs(now_ns - self._pruned_ns) > INTERVAL_MAX_NS:
+            self._pruned_ns, oldest_ns = now_ns, now_ns - INTERVAL_MAX_NS
+            self._readings = {cid: each for cid, each in self._readings.items() if each.time_ns > oldest_ns}
+        for row in rows:
+            view, last = row.view, self._readings.get(row.view.cid)
+            elapsed_ns = now_ns - last.time_ns if last else -1
+            if last and 0 <= elapsed_ns < INTERVAL_MIN_NS:
+                row.rates = last.rates
+                continue
+            traffic = view.traffic
+            counters = traffic.in_msgs, traffic.out_msgs, traffic.in_bytes, traffic.out_bytes, view.pending_bytes
+            if last and 0 < elapsed_ns <= INTERVAL_MAX_NS:
+                changes = zip(counters, last.counters, strict=True)
+                row.rates = Rates(*((now - before) * SECOND_NS / elapsed_ns for now, before in changes))
+            self._readings[view.cid] = _Reading(now_ns, counters, row.rates)
 
 
 class CidOptions(RequestOptions, frozen=True, kw_only=True):

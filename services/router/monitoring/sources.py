@@ -19,7 +19,7 @@ from services.router.connections.metadata import (
 )
 from services.router.connections.recent_failures import RecentFailures
 from services.router.monitoring.pages.process import ProfilezOptions
-from services.router.monitoring.routers.node_counters import add_counters
+from services.router.monitoring.routers.merge import add_counters
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView, Totals
@@ -30,7 +30,7 @@ from services.shared.system.requests import Requester
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
-    from services.router.monitoring.routers.node_counters import Counters
+    from services.router.monitoring.routers.merge import Counters
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
 

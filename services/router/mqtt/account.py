@@ -8,11 +8,9 @@ from typing import Final
 
 import trio
 
-from services.router.mqtt.client import Client
+from services.router.mqtt.client import Client, StoreError
 from services.router.mqtt.consumers import Consumers
-from services.router.mqtt.errors import StoreError
-from services.router.mqtt.locks import SessionLocks
-from services.router.mqtt.ownership import Ownership
+from services.router.mqtt.ownership import Ownership, SessionLocks
 from services.router.mqtt.records import State
 from services.router.mqtt.settings import Settings
 from services.router.mqtt.store import SessionStore

@@ -11,7 +11,6 @@ import msgspec
 import trio
 from msgspec import Struct
 
-from services.router.mqtt.errors import RejectedError, StoreError
 from services.router.mqtt.settings import Settings
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
@@ -29,6 +28,25 @@ IN_FLIGHT_MAX: Final = 128
 ATTEMPT_S: Final = 2.0
 RETRY_PAUSE_S: Final = 0.1
 _TOO_MANY_REQUESTS: Final = 429
+
+
+class StoreError(Exception):
+    """JetStream did not respond, or holds something unusable."""
+
+
+class RejectedError(StoreError):
+    """JetStream responded with an error."""
+
+    def __init__(self, description: str, *, err_code: int = 0) -> None:
+        super().__init__(description)
+        self.err_code = err_code
+
+
+class ConflictError(StoreError):
+    """Another connection has claimed the session."""
+
+    def __init__(self) -> None:
+        super().__init__("another connection has claimed the session")
 
 
 class _Error(Struct):

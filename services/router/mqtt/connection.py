@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.mqtt.account import Account
+from services.router.mqtt.client import ConflictError, RejectedError, StoreError
 from services.router.mqtt.consumers import session_token
-from services.router.mqtt.errors import ConflictError, RejectedError, StoreError
 from services.router.mqtt.ownership import Lease, wall_ms
 from services.router.mqtt.records import digest
 from services.router.mqtt.store import IN_FLIGHT

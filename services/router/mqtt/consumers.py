@@ -10,8 +10,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from services.router.mqtt.client import Client, Response
-from services.router.mqtt.errors import RejectedError
+from services.router.mqtt.client import Client, RejectedError, Response
 from services.router.mqtt.records import Subscription, digest
 from services.router.mqtt.store import MEMBERS, Fence, SessionStore
 from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX

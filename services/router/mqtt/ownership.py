@@ -6,15 +6,15 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
+import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.mqtt.client import Client
+from services.router.mqtt.client import Client, ConflictError, RejectedError
 from services.router.mqtt.consumers import Consumers
-from services.router.mqtt.errors import ConflictError, RejectedError
 from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
 from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
 from services.shared.engine.mqtt import SessionRequest
@@ -24,6 +24,46 @@ NEW_SESSIONS_MIN: Final = 8
 """After so many unknown client IDs in a row, a claim assumes another one. A wrong guess costs one write."""
 EVICTION_TIMEOUT_S: Final = 1.0
 """Wait for the router that has the session. If it does not respond, the claim fences it."""
+
+
+class Holder(Protocol):
+    def evict(self) -> None:
+        """Release the session soon, because another connection wants it."""
+
+    def on_replaced(self, seq: int) -> None:
+        """Learn that another router wrote the session's state at this sequence."""
+
+
+class SessionLocks:
+    """Sessions are identified by key."""
+
+    def __init__(self) -> None:
+        self._holders: dict[str, Holder] = {}
+        self._released: dict[str, trio.Event] = {}
+
+    def holder(self, key: str) -> Holder | None:
+        return self._holders.get(key)
+
+    def try_acquire(self, key: str, holder: Holder) -> bool:
+        return self._holders.setdefault(key, holder) is holder
+
+    async def acquire(self, key: str, holder: Holder) -> None:
+        """Take the session from its holder."""
+        while not self.try_acquire(key, holder):
+            await self.evict(key)
+
+    async def evict(self, key: str) -> None:
+        """Wait until the current holder, if there is one, has released the session."""
+        if (holder := self._holders.get(key)) is not None:
+            released = self._released.setdefault(key, trio.Event())
+            holder.evict()
+            await released.wait()
+
+    def release(self, key: str, holder: Holder) -> None:
+        if self._holders.get(key) is holder:
+            del self._holders[key]
+            if (released := self._released.pop(key, None)) is not None:
+                released.set()
 
 
 def wall_ms() -> int:

@@ -19,7 +19,7 @@ from services.router.mqtt.ownership import router_subject, wall_ms
 from services.router.mqtt.records import State
 from services.router.mqtt.settings import compile_settings
 from services.router.mqtt.streams import MESSAGES, STREAMS
-from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, MqttStep
 from services.shared.engine.messages import Message

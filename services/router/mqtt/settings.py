@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.config.units import SECOND
 

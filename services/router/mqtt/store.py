@@ -11,8 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from services.router.mqtt.client import Client, Response, header, status
-from services.router.mqtt.errors import ConflictError, RejectedError, StoreError
+from services.router.mqtt.client import Client, ConflictError, RejectedError, Response, StoreError, header, status
 from services.router.mqtt.streams import SESSIONS
 from services.shared.engine.events import Delivery
 from services.shared.wire.jetstream_errors import ErrorCode

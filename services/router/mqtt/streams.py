@@ -7,8 +7,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from services.router.mqtt.client import Client, Response
-from services.router.mqtt.errors import RejectedError, StoreError
+from services.router.mqtt.client import Client, RejectedError, Response, StoreError
 from services.shared.config.units import SECOND
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from services.router.mqtt.client import RejectedError
 from services.router.mqtt.consumers import Consumers, has_consumer
-from services.router.mqtt.errors import RejectedError
 from services.router.mqtt.ownership import Lease
 from services.router.mqtt.records import FORMAT, Subscription, SubscriptionList
 from services.router.mqtt.store import SUBSCRIPTIONS, SessionStore

@@ -11,10 +11,8 @@ from typing import Final
 
 import trio
 
-from services.router.mqtt.client import Client
-from services.router.mqtt.errors import ConflictError, StoreError
-from services.router.mqtt.locks import SessionLocks
-from services.router.mqtt.ownership import Ownership, router_subject, wall_ms
+from services.router.mqtt.client import Client, ConflictError, StoreError
+from services.router.mqtt.ownership import Ownership, SessionLocks, router_subject, wall_ms
 from services.router.mqtt.records import State, decode_record
 from services.router.mqtt.store import STATE, Record, SessionStore
 from services.shared.telemetry.boundary import Boundary, report_internal_error

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias
 
 import trio
+from msgspec import Struct
 
 from services.router.ocsp.cache import CacheEntry, CacheStatistics, ResponseCache, load_entries, save_changes
-from services.router.ocsp.events import LinkInvalid, OcspEvent, PeerRejected
 from services.router.ocsp.peers import PeerChecker
 from services.router.ocsp.responders import Responders
 from services.router.ocsp.responses import ChainLink, OcspError, describe
@@ -23,7 +23,35 @@ from services.shared.net.tls_checks import LinkKind
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError
 
+if TYPE_CHECKING:
+    from services.router.ocsp.responses import CertificateInfo
+
 _DEFAULTS: Final = OcspPeerOptions()
+
+
+class LinkInvalid(Struct, frozen=True, kw_only=True):
+    """One certificate in the peer's chain failed its check."""
+
+    TYPE: ClassVar[str] = "io.nats.server.advisory.v1.ocsp_peer_link_invalid"
+    SUBJECT: ClassVar[str] = "OCSP.PEER.LINK.INVALID"
+
+    link: CertificateInfo
+    peer: CertificateInfo
+    reason: str
+
+
+class PeerRejected(Struct, frozen=True, kw_only=True):
+    """The connection was closed."""
+
+    TYPE: ClassVar[str] = "io.nats.server.advisory.v1.ocsp_peer_reject"
+    SUBJECT: ClassVar[str] = "OCSP.PEER.CONN.REJECT"
+
+    kind: str
+    peer: CertificateInfo
+    reason: str
+
+
+OcspEvent: TypeAlias = LinkInvalid | PeerRejected
 
 
 class OcspChecks:

@@ -14,8 +14,7 @@ from services.shared.config.options.node import Options
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.ocsp.checks import OcspChecks
-    from services.router.ocsp.events import OcspEvent
+    from services.router.ocsp.checks import OcspChecks, OcspEvent
     from services.shared.config.options.tls import TlsOptions
     from services.shared.engine.native import TlsServer, TlsSession
     from services.shared.net.tls_checks import HandshakeChecks, LinkKind

@@ -18,7 +18,7 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.leafnodes.outages import RemoteOutages
+    from services.router.leafnodes.connector import RemoteOutages
     from services.router.leafnodes.shared_domain import SharedDomain
     from services.router.monitoring.routers.siblings import Siblings
     from services.router.role_links.jetstream_link import JetStreamLink

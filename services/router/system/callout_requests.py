@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 from msgspec.structs import replace
 
-from services.router.auth.account_lookup import AccountLookup
 from services.router.auth.callout.subjects import INBOX_PREFIX, REQUEST_SUBJECT
+from services.router.auth.login_waits import AccountLookup
 from services.router.auth.result import Authorized, Delegate, Rejected
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig

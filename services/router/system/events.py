@@ -7,7 +7,7 @@ periodic events.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -17,7 +17,6 @@ from services.router.connections.client_details import UNKNOWN_ACCOUNT, describe
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.metadata import decode_metadata
 from services.router.system.client import SystemClient
-from services.router.system.interest_cache import InterestCache
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.engine.events import Delivery
 from services.shared.engine.native import ForwardingEngine
@@ -43,12 +42,48 @@ from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.json_text import encode_json
 
+CACHE_SIZE_MAX: Final = 4096
+"""The cache is cleared when it exceeds this many subjects."""
 EVENT_TAGS: Final = 1 << 15
 """First subscription tag for events from other servers."""
 _STATSZ_TAG: Final = EVENT_TAGS
 _SHUTDOWN_TAG: Final = EVENT_TAGS + 1
 _LAME_DUCK_TAG: Final = EVENT_TAGS + 2
 _EVENT_TAGS_END: Final = EVENT_TAGS + 3
+
+
+class InterestCache:
+    """Answers interest queries for one account.
+
+    A subscription made before the events being processed is always seen. While there are no subscribers, connects and
+    disconnects need no round trip to the engine thread.
+    """
+
+    __slots__ = ("_account", "_engine", "_generation", "_no_interest")
+
+    def __init__(self, engine: ForwardingEngine, *, account: int) -> None:
+        self._engine = engine
+        self._account = account
+        self._generation = 0
+        self._no_interest: set[bytes] = set()
+
+    def with_interest(self, subjects: Sequence[bytes], *, refresh: bool = False) -> set[bytes]:
+        """Return the subjects that have subscribers. Set `refresh` for events that did not come from the engine."""
+        generation = self._engine.interest_stamp(self._account)
+        if refresh or not generation or generation != self._generation or len(self._no_interest) > CACHE_SIZE_MAX:
+            self._no_interest.clear()
+        uncached = [subject for subject in subjects if subject not in self._no_interest]
+        if not uncached:
+            return set()
+        report = self._engine.has_interest(self._account, uncached)
+        generation, results = report.stamp, report.has_interest
+        if generation != self._generation:
+            self._no_interest.clear()
+            self._generation = generation
+        matched = {subject for subject, has_interest in zip(uncached, results, strict=True) if has_interest}
+        if generation:
+            self._no_interest.update(subject for subject in uncached if subject not in matched)
+        return matched
 
 
 class EventSource(Struct, frozen=True, kw_only=True):

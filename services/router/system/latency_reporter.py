@@ -14,7 +14,7 @@ import trio
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from services.router.connections.client_info import encode_client_info
+from services.router.connections.client_details import encode_client_info
 from services.router.connections.metadata import client_from_metadata, decode_metadata
 from services.router.system.client import SystemClient
 from services.router.system.peer_requests import PeerRequests

@@ -14,7 +14,8 @@ from services.router.system.client import SystemClient
 from services.router.system.report_relay import ReportRelay
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.events import Delivery
-from services.shared.system.jetstream_endpoints import STREAM_ENDPOINTS
+from services.shared.system.jetstream_status import STREAM_ENDPOINTS
+from services.shared.system.requests import EndpointError, Requester
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary, report_internal_error
 from services.shared.telemetry.log import Logger
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from services.router.monitoring.routers.siblings import Siblings
     from services.shared.system.requests import Requester
 
+WAITING_MAX: Final = 64
 SERVER_ENDPOINTS: Final = (
     "IDZ",
     "STATSZ",
@@ -61,6 +63,29 @@ _COUNTER_ENDPOINTS: Final = (STATSZ, "VARZ", "NODEZ", "ACCOUNTZ", "ACCOUNT.INFO"
 _ACCOUNT_TOKEN: Final = 3
 _ACCOUNT_TAG_BASE: Final = 1 << 16
 """First subscription tag for account-scoped requests."""
+
+
+class ReloadRequests:
+    """Pending reload requests. `request_reload` sends the supervisor an ID, which its response echoes."""
+
+    __slots__ = ("_next_id", "_request_reload", "_waiting")
+
+    def __init__(self, request_reload: Callable[[int], None]) -> None:
+        self._request_reload = request_reload
+        self._next_id = 1
+        self._waiting: dict[int, Requester] = {}
+
+    def start(self, requester: Requester) -> None:
+        """Request a reload. Raise EndpointError if too many are pending."""
+        if len(self._waiting) >= WAITING_MAX:
+            raise EndpointError(f"{WAITING_MAX} reload requests are already pending")
+        request_id, self._next_id = self._next_id, self._next_id + 1
+        self._waiting[request_id] = requester
+        self._request_reload(request_id)
+
+    def complete(self, request_id: int) -> Requester | None:
+        """Remove a finished request and return its requester."""
+        return self._waiting.pop(request_id, None)
 
 
 class _Request(Struct, frozen=True, kw_only=True):
@@ -201,7 +226,7 @@ class SystemRequests:
             return INTERNAL_ERROR_RESPONSE
 
     def _reply(self, request: _Request, response: bytes) -> None:
-        from services.shared.system.encoding import encode_response  # Lazy import.
+        from services.shared.system.requests import encode_response  # Lazy import.
 
         if response:
             parts = (

@@ -21,14 +21,12 @@ from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
 from services.router.system.harms import RouterHarms
-from services.router.system.internal_errors import INTERNAL_ERRORS_TAG, InternalErrorCounts
 from services.router.system.limits.service import AccountLimits, Surroundings
 from services.router.system.limits.tracker import Links, PeerLinks
-from services.router.system.long_steps import LONG_STEPS_TAG, LongStepCounts
 from services.router.system.peer_requests import PeerRequests
-from services.router.system.reload_requests import ReloadRequests
 from services.router.system.report_relay import RELAY_TAG
-from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
+from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, ReloadRequests, SystemRequests
+from services.router.system.role_counts import INTERNAL_ERRORS_TAG, LONG_STEPS_TAG, InternalErrorCounts, LongStepCounts
 from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
@@ -334,7 +332,7 @@ class SystemService:
 
     def report(self, query: Query) -> Report:
         """Build this router's part of a response that a sibling router is aggregating."""
-        from services.router.monitoring.routers.node_counters import Counters
+        from services.router.monitoring.routers.merge import Counters
         from services.router.monitoring.routers.siblings import Report
         from services.shared.system.requests import Requester
 

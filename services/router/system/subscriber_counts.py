@@ -14,7 +14,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.system.peer_requests import PeerRequests
 from services.shared.engine.events import Delivery
 from services.shared.subjects.tokens import covers, is_valid_literal_subject, is_valid_subject
-from services.shared.system.encoding import header_value
+from services.shared.system.requests import header_value
 from services.shared.telemetry.boundary import Boundary
 
 if TYPE_CHECKING:

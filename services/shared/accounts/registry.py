@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 GLOBAL_ACCOUNT: Final = "$G"
 SYSTEM_ACCOUNT: Final = "$SYS"
+ACCOUNT_TAG: Final = "natsfleet:restrict-reads"
+"""Opts in a JWT account. `nsc` writes tags in lower case."""
 
 
 def system_account(options: Options) -> str | None:
@@ -68,3 +70,14 @@ class AccountNumbers:
     def names(self) -> tuple[str, ...]:
         """Return all names, indexed by number."""
         return tuple(self._names)
+
+
+def restricted_accounts(options: Options) -> frozenset[str]:
+    """Return the known accounts that are listed in `fleet { restrict_reads }` or have the tag."""
+    tagged = frozenset(
+        account.name
+        for account in options.accounts
+        if account.claims is not None and ACCOUNT_TAG in map(str.lower, account.claims.tags)
+    )
+    listed = options.fleet.restrict_reads
+    return tagged | listed.intersection(account_names(options)) if listed else tagged

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from services.shared.client.addresses import Address, parse_urls
 from services.shared.client.credentials import Login, load_login, load_tls, wants_tls
 from services.shared.client.errors import CommandError
 from services.shared.client.handshake import (
@@ -28,7 +27,7 @@ from services.shared.client.handshake import (
     describe_refusal,
 )
 from services.shared.client.local import open_local_link
-from services.shared.client.settings import ConnectionSettings
+from services.shared.client.settings import Address, ConnectionSettings, parse_urls
 from services.shared.wire.client_protocol import (
     MESSAGE_OPERATIONS,
     Message,

@@ -16,9 +16,8 @@ from services.shared.client.errors import CommandError
 from services.shared.client.settings import ConnectionSettings
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
 from services.shared.files.text import decode_trimmed_lines
-from services.shared.identity.decorated import find_decorated
 from services.shared.identity.errors import NkeyError
-from services.shared.identity.nkeys import KeyKind, decode_seed, public_key, sign
+from services.shared.identity.nkeys import KeyKind, decode_seed, find_decorated, public_key, sign
 from services.shared.net.https import build_client_context
 from services.shared.telemetry.redaction import repr_without
 

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from services.shared.client.addresses import Address
 from services.shared.client.credentials import Login
+from services.shared.client.settings import Address
 from services.shared.telemetry.release import PRODUCT, PRODUCT_VERSION
 from services.shared.wire.untrusted_json import decode_json
 

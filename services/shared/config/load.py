@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from services.shared.config.defaults import with_defaults
 from services.shared.config.errors import FileError, InvalidOptionsError, ValidationError
 from services.shared.config.flags.overrides import FlagOverrides, apply_flags, flags_for_reload
 from services.shared.config.options.node import Options
@@ -24,8 +23,33 @@ if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
     from services.shared.config.options.tls import TlsOptions
 
+_ZERO_IS_A_VALUE: Final = frozenset({"max_connections"})
 CheckOptions = Callable[[Options], None]
 """Raises ConfigError if a node would not start with the options."""
+
+
+def with_defaults(options: Options) -> Options:
+    """Return the options with the default of each top-level number or text that is zero or empty."""
+    changed: dict[str, object] = {
+        name: default
+        for name, default in asdict(Options()).items()
+        if default and type(default) in (int, str) and not getattr(options, name) and name not in _ZERO_IS_A_VALUE
+    }
+    if options.tls is not None:
+        changed["tls"] = _tls_with_defaults(options.tls)
+    if options.websocket is not None and options.websocket.tls is not None:
+        changed["websocket"] = replace(options.websocket, tls=_tls_with_defaults(options.websocket.tls))
+    if options.mqtt is not None and options.mqtt.tls is not None:
+        changed["mqtt"] = replace(options.mqtt, tls=_tls_with_defaults(options.mqtt.tls))
+    return replace(options, **changed) if changed else options
+
+
+def _tls_with_defaults(tls: TlsOptions) -> TlsOptions:
+    if tls.timeout_ns:
+        return tls
+    from services.shared.config.options.tls import TlsOptions
+
+    return replace(tls, timeout_ns=TlsOptions().timeout_ns)
 
 
 class ConfigFiles(Struct, frozen=True, kw_only=True):

@@ -1,8 +1,9 @@
-"""The properties of a configuration that must not change by accident. `rolling-upgrade` compares them across releases."""
+"""What `rolling-upgrade` asks a node about its configuration: a summary to compare, and the changes on disk."""
 
 from __future__ import annotations
 
 from hashlib import sha256
+from typing import Literal
 from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
@@ -11,6 +12,9 @@ from services.shared.config.load import demands_credentials
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.identity.passwords import is_bcrypt
+
+Action = Literal["none", "reload", "restart", "invalid"]
+"""What would bring the node up to date, from the least to the most severe. `invalid` means that nothing would."""
 
 
 class Summary(Struct, frozen=True, kw_only=True):
@@ -85,3 +89,28 @@ def authenticates_clients(options: Options) -> bool:
 
 def _fingerprint(key: str) -> str:
     return key and sha256(f"natsfleet summary {key}".encode(errors="surrogateescape")).hexdigest()[:8]
+
+
+class ChangedFile(Struct, frozen=True, kw_only=True):
+    """A configuration file that differs from the one in use. `content` is what is in use, or None for a new file."""
+
+    path: str
+    content: bytes | None = None
+    mode: int = 0
+
+
+class ConfigChanges(Struct, frozen=True, kw_only=True):
+    """`paths` lists all files that differ, also certificates. `options` names the options that differ, without values.
+
+    `running` describes the configuration in use, and `in_use` lists its files. `wanted` describes the one on disk.
+    """
+
+    action: Action
+    reason: str = ""
+    paths: tuple[str, ...] = ()
+    options: tuple[str, ...] = ()
+    files: tuple[ChangedFile, ...] = ()
+    running: Summary
+    wanted: Summary | None = None
+    in_use: tuple[str, ...] = ()
+    drop_ins: tuple[str, ...] = ()

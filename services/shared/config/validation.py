@@ -14,8 +14,7 @@ from services.shared.config.callout_validation import check_callout
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
-from services.shared.config.urls.host_port import split_host_port
-from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
+from services.shared.config.urls import parse_leaf_url, redact_leaf_url, split_host_port
 from services.shared.config.value_validation import check_values
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
@@ -26,8 +25,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-    from services.shared.config.options.mqtt import MqttOptions
-    from services.shared.config.options.websocket import WebsocketOptions
+    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
 
 _PORT_MAX: Final = 65_535
 _FORBIDDEN_HEADERS: Final = frozenset(("host", "content-length", "connection", "upgrade", "nats-no-masking"))

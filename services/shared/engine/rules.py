@@ -9,7 +9,7 @@ from services.shared.engine.native import CompiledPermissions, Mappings
 from services.shared.engine.rule_specs import DestinationSpec, MappingSpec, PermissionsSpec, ResponseSpec
 
 if TYPE_CHECKING:
-    from services.shared.config.options.mappings import SubjectMapping
+    from services.shared.config.options.accounts import SubjectMapping
     from services.shared.identity.permissions import Permissions, SubjectPermission
 
 

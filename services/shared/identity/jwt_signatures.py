@@ -1,14 +1,18 @@
-"""Signs and verifies NATS JWTs with PyJWT, through an `ed25519-nkey` algorithm whose keys are nkeys."""
+"""Issues and verifies NATS JWTs with PyJWT, through an `ed25519-nkey` algorithm whose keys are nkeys."""
 
 from __future__ import annotations
 
+import base64
+import hashlib
+import json
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final, NoReturn
 
 from jwt import PyJWS, PyJWTError
 from jwt.algorithms import Algorithm
 
-from services.shared.identity.nkeys import sign, verify
+from services.shared.identity.nkeys import public_key, sign, verify
 
 ALGORITHM: Final = "ed25519-nkey"
 
@@ -63,3 +67,17 @@ def has_valid_signature(token: str, *, issuer: str, algorithm: str, is_v1: bool)
     except PyJWTError:
         return False
     return True
+
+
+def issue_jwt(claims: Mapping[str, object], *, seed: str) -> str:
+    """Sign `claims` with an nkey seed, adding `iss` and a `jti` derived from the content.
+
+    Raise NkeyError if the seed cannot sign.
+    """
+    payload = {**claims, "iss": public_key(seed)}
+    token_id = base64.b32encode(hashlib.sha256(_encode(payload)).digest()).decode().rstrip("=")
+    return sign_payload(_encode({"jti": token_id, **payload}), seed=seed)
+
+
+def _encode(payload: Mapping[str, object]) -> bytes:
+    return json.dumps(payload, separators=(",", ":")).encode()

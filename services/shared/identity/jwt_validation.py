@@ -14,9 +14,8 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from services.shared.identity.claim_types import check_claim_types
-from services.shared.identity.decorated import find_decorated
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.nkeys import KeyKind, decode_raw_url, is_public
+from services.shared.identity.nkeys import KeyKind, decode_raw_url, find_decorated, is_public
 from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, Protocol
 
@@ -17,6 +18,8 @@ from msgspec import Struct
 from services.shared.identity.errors import NkeyError
 from services.shared.telemetry.redaction import repr_without
 
+_DASHES: Final = "---"
+_TOKEN: Final = re.compile(r"[\w\-.=]+")
 RAW_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
 PUBLIC_CHARS: Final = 56
@@ -27,6 +30,15 @@ _BASE32: Final = re.compile(r"[A-Z2-7]*")
 _TO_DIGITS: Final = bytes.maketrans(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", b"0123456789abcdefghijklmnopqrstuv")
 _URL: Final = re.compile(r"[A-Za-z0-9_-]*")
 _STANDARD: Final = re.compile(r"[A-Za-z0-9+/]*")
+
+
+def find_decorated(text: str) -> Iterator[str]:
+    """Yield each token that is alone on its line, between two lines with dashes."""
+    lines = [line.removesuffix("\r") for line in text.split("\n")]
+    for before, line, after in zip(lines, lines[1:], lines[2:], strict=False):
+        is_opened = before.endswith(_DASHES) and _DASHES in before.removesuffix(_DASHES)
+        if is_opened and _DASHES in after and _TOKEN.fullmatch(line):
+            yield line
 
 
 class KeyKind(IntEnum):

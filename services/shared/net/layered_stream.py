@@ -6,6 +6,8 @@ releases the socket and sessions for the engine. The caller handles negotiation,
 
 from __future__ import annotations
 
+import socket
+import struct
 from collections.abc import Sequence
 from typing import Final
 
@@ -13,10 +15,24 @@ import trio
 
 from services.shared.engine.layers import Layers
 from services.shared.engine.native import S2Error, S2Session, TlsError, TlsSession, WebsocketError, WebsocketSession
-from services.shared.net.round_trips import allowance_s
 from services.shared.net.tls import ByteStream, SecureStream, send_all, tls_handshake
 
+ROUND_TRIPS: Final = 3
+"""A TLS 1.2 handshake takes two round trips, and a lost packet takes another."""
+ALLOWANCE_MAX_S: Final = 15.0
+"""The peer can make its round trip as long as it likes."""
+_RTT_FIELD: Final = struct.Struct("68xI")
+"""`tcpi_rtt` in Linux's `struct tcp_info`, in microseconds."""
 READ_BYTES: Final = 64 << 10
+
+
+def allowance_s(connection: socket.socket | trio.socket.SocketType, *, observed_s: float = 0.0) -> float:
+    """Return the time to add to a deadline. `observed_s` is a delay that the kernel may not see, as behind a proxy."""
+    try:
+        (rtt_us,) = _RTT_FIELD.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RTT_FIELD.size))
+    except (OSError, struct.error):
+        rtt_us = 0  # The kernel does not measure this socket.
+    return min(ROUND_TRIPS * max(float(rtt_us) / 1e6, observed_s), ALLOWANCE_MAX_S)
 
 
 class LayerError(ConnectionError):

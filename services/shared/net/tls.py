@@ -6,17 +6,23 @@ to the engine with its socket. The caller handles timeouts, closing and the orde
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Collection
 from typing import Final, Protocol
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine.certificates import CertificatePair
-from services.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsServer, TlsSession
+from services.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsServer, TlsSession, spki_sha256
 from services.shared.net.handshake_batches import handshake_batches
 from services.shared.net.tls_files import load_pairs, load_roots
 
+UNPINNED_TEXT: Final = "a reload has removed the certificate from pinned_certs during the handshake"
 READ_BYTES: Final = 16_384
 """Large enough for a client's whole handshake flight."""
+
+
+def matches_pins(certificate_der: bytes | None, pins: Collection[str]) -> bool:
+    """Return whether the pins allow a peer's certificate. An empty list allows every peer."""
+    return not pins or (certificate_der is not None and (spki_sha256(certificate_der) or b"").hex() in pins)
 
 
 class ByteStream(Protocol):

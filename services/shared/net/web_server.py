@@ -17,9 +17,13 @@ from typing import Final
 import uvicorn
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from services.shared.net.http_connection import HttpConnection
-
+FIRST_REQUEST_TIMEOUT_S: Final = 10.0
+CONNECTIONS_MAX: Final = 768
+"""Above this, each new connection closes the oldest one that has no request in progress."""
+TLS_STATE: Final = "tls"
+"""The key of the connection's `ssl.SSLObject` in the `state` of its requests."""
 LISTEN_BACKLOG: Final = 4096
 CONCURRENCY_MAX: Final = 1024
 """Limit on concurrent connections; requests beyond it get a 503."""
@@ -35,6 +39,38 @@ _METHODS: Final = (b"GET /", b"HEAD ", b"POST ", b"PUT /", b"OPTIO")
 _PLAINTEXT_RESPONSE: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 _TLS_HANDSHAKE_BYTE: Final = b"\x16"
 """The first byte of every TLS connection."""
+
+
+class HttpConnection(H11Protocol):
+    """An HTTP connection with a timeout for the first request.
+
+    uvicorn's idle timeout only starts after the first response.
+    """
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Start the first-request timeout, evicting an idle connection if the limit is reached."""
+        if len(self.connections) >= CONNECTIONS_MAX:
+            idle = [conn for conn in self.connections if isinstance(conn, HttpConnection) and conn._is_idle()]
+            if idle:
+                oldest = min(idle, key=lambda conn: conn._timeout.when())
+                self.connections.discard(oldest)
+                oldest.transport.abort()
+        super().connection_made(transport)
+        if (tls := transport.get_extra_info("ssl_object")) is not None:
+            self.app_state = {**self.app_state, TLS_STATE: tls}
+        self._timeout: asyncio.TimerHandle = self.loop.call_later(FIRST_REQUEST_TIMEOUT_S, self._close_if_unused)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Cancel the first-request timeout."""
+        self._timeout.cancel()
+        super().connection_lost(exc)
+
+    def _is_idle(self) -> bool:
+        return not self.cycle or self.cycle.response_complete
+
+    def _close_if_unused(self) -> None:
+        if not self.cycle:
+            self.transport.close()
 
 
 def build_uvicorn_config(app: ASGIApp, *, on_internal_error: Callable[[Exception], None]) -> uvicorn.Config:

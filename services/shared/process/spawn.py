@@ -14,19 +14,34 @@ import gc
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec import Struct
 
 from services.shared.process import garbage
-from services.shared.process.fast_exit import exit_immediately, flush_output
 
 if TYPE_CHECKING:
     from services.shared.process.role_plan import RolePlan
 
 EXIT_CRASHED: Final = 70
 _IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE)
+
+
+def exit_immediately(code: int) -> NoReturn:
+    """Flush output and exit without running atexit handlers."""
+    flush_output()
+    os._exit(code & 0xFF)
+
+
+def flush_output() -> None:
+    """Flush stdout and stderr, ignoring errors."""
+    for stream in (sys.stdout, sys.stderr):
+        # The stream is None if its descriptor was closed at startup.
+        with suppress(OSError, ValueError, AttributeError):
+            stream.flush()
 
 
 class ForkedRole(Struct, frozen=True, kw_only=True):

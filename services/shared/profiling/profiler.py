@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
+import sys
+import threading
 import time
+import traceback
 import tracemalloc
+from collections.abc import Iterable, Iterator
 from types import FrameType
 from typing import Final
 
@@ -13,11 +18,12 @@ import trio
 
 from services.shared.engine.native import Profile as NativeSampler
 from services.shared.engine.native import profile_tick
-from services.shared.profiling.memory import memory_samples
 from services.shared.profiling.merged_stacks import format_threads, merge_samples
 from services.shared.profiling.pprof import Function, Location, Profile, Sample, ValueType, encode_pprof
-from services.shared.profiling.stack_dump import format_stacks
 
+_HEAD: Final = re.compile(r"[0-9a-f]+-[0-9a-f]+ (\S+) \S+ \S+ \d+ *(.*)")
+_RESIDENT: Final = re.compile(r"Rss: +(\d+) kB")
+KIB: Final = 1024
 COLLECT_INTERVAL_S: Final = 0.1
 STACK_DUMP_TIMEOUT_S: Final = 0.2
 PERIOD_NS: Final = 10_000_000
@@ -26,6 +32,54 @@ FRAMES_MAX: Final = 64
 CPU_KINDS: Final[tuple[ValueType, ...]] = (("samples", "count"), ("cpu", "nanoseconds"))
 STACK_KINDS: Final[tuple[ValueType, ...]] = (("threads", "count"),)
 MEMORY_KINDS: Final[tuple[ValueType, ...]] = (("inuse_objects", "count"), ("inuse_space", "bytes"))
+
+
+def format_stacks() -> str:
+    """Format all stacks, innermost frame last. Must be called from a trio task."""
+    names = {thread.ident: thread.name for thread in threading.enumerate()}
+    parts = []
+    for ident, frame in sys._current_frames().items():
+        parts.append(f"thread {names.get(ident, ident)}:\n{''.join(traceback.format_stack(frame))}")
+    root = trio.lowlevel.current_root_task()
+    for task in _tasks(root) if root is not None else ():
+        stack = traceback.StackSummary.extract(task.iter_await_frames())
+        parts.append(f"task {task.name}:\n{''.join(stack.format())}")
+    return "\n".join(parts)
+
+
+def _tasks(root: trio.lowlevel.Task) -> Iterator[trio.lowlevel.Task]:
+    yield root
+    for nursery in root.child_nurseries:
+        for task in nursery.child_tasks:
+            yield from _tasks(task)
+
+
+def memory_samples(smaps: Iterable[str]) -> list[Sample]:
+    """Return one sample per memory category, with its mapping count and resident bytes."""
+    sums: dict[tuple[str, str], list[int]] = {}
+    category = ("", "")
+    for line in smaps:
+        if head := _HEAD.match(line):
+            category = _classify(permissions=head[1], name=head[2])
+        elif resident := _RESIDENT.match(line):
+            total = sums.setdefault(category, [0, 0])
+            total[0] += 1
+            total[1] += int(resident[1]) * KIB
+    return [
+        Sample(stack=(((name, "", 0),), ((group, "", 0),)), values=(count, size))
+        for (group, name), (count, size) in sums.items()
+        if size
+    ]
+
+
+def _classify(*, permissions: str, name: str) -> tuple[str, str]:
+    if name == "[heap]":
+        return "data", "heap: small malloc allocations"
+    if name.startswith("[stack"):
+        return "data", "main thread stack"
+    if not name or name.startswith("["):
+        return "data", "anonymous: Python objects, engine buffers, thread stacks"
+    return ("code" if "w" not in permissions else "static data"), name.rpartition("/")[2]
 
 
 class ProfileBusyError(Exception):

@@ -16,9 +16,40 @@ from services.shared.system.request_options import OptionsError, OptionsT, parse
 from services.shared.system.server_info import ServerBlock, ServerInfo
 from services.shared.wire.json_text import encode_json
 
+_HEAD: Final = b"NATS/1.0\r\n"
+_ACCEPT: Final = b"accept-encoding"
 PING: Final = "$SYS.REQ.SERVER.PING"
 BAD_REQUEST: Final = 400
 INTERNAL_ERROR: Final = 500
+
+
+def encode_response(text: bytes, *, request_headers: bytes) -> dict[str, bytes]:
+    """Return the response headers and body, compressed if the request accepts snappy, s2 or gzip."""
+    accepted = header_value(request_headers, _ACCEPT).lower()
+    if not accepted:
+        return {"headers": b"", "body": text}
+    if b"snappy" in accepted or b"s2" in accepted:
+        from services.shared.engine.native import S2Session
+
+        return {"headers": _block(b"snappy"), "body": S2Session.encode_snappy(text)}
+    if b"gzip" in accepted:
+        import gzip
+
+        return {"headers": _block(b"gzip"), "body": gzip.compress(text, compresslevel=5)}
+    return {"headers": _block(b"identity"), "body": text}
+
+
+def _block(encoding: bytes) -> bytes:
+    return _HEAD + b"Content-Encoding: " + encoding + b"\r\n\r\n"
+
+
+def header_value(block: bytes, header_name: bytes) -> bytes:
+    """Return the value of the header with this lower-case name, or empty bytes."""
+    for line in block.split(b"\r\n")[1:]:
+        name, _, value = line.partition(b":")
+        if name.strip().lower() == header_name:
+            return value.strip()
+    return b""
 
 
 class EndpointError(Exception):

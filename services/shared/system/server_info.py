@@ -9,8 +9,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.feature_flags import FeatureFlags
-from services.shared.config.options.node import Options
+from services.shared.config.options.node import FeatureFlags, Options
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.times import rfc3339

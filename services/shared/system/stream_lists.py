@@ -9,8 +9,8 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from services.shared.system.jetstream_status import Source
 from services.shared.system.reports import ConsumerStatus
-from services.shared.system.sources import Source
 
 BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
 

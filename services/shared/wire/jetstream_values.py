@@ -1,15 +1,51 @@
-"""Values of the JetStream API that both the server and its tools check."""
+"""Values of the JetStream API that both the server and its tools check, including the `natsfleet.` metadata keys."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Container, Iterable
 from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
+from services.shared.wire.quote import quote
+
+STAGED_KEY: Final = "natsfleet.migrating"
+STALE_READS_KEY: Final = "natsfleet.stale_reads"
+READS_KEY: Final = "natsfleet.reads"
+SYNC_INTERVAL_KEY: Final = "natsfleet.sync_interval"
+TARGET_KEY: Final = "natsfleet.dead_letter.stream"
+CAUSES_KEY: Final = "natsfleet.dead_letter.on"
+ORDER_KEY: Final = "natsfleet.order.key"
+DELAY_KEY: Final = "natsfleet.max_delay"
+
+CAUSES: Final = ("max_deliver", "terminated")
+"""The values of `CAUSES_KEY`."""
+
+STREAM_KEYS: Final = (SYNC_INTERVAL_KEY, READS_KEY, STALE_READS_KEY, STAGED_KEY)
+CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY, ORDER_KEY, DELAY_KEY)
 Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 
 _INVALID_NAME_CHARS: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
+
+
+def find_unknown_keys(keys: Iterable[str], *, known: Container[str]) -> list[str]:
+    """Return the keys that look like settings of natsfleet but have no effect."""
+    return [key for key in keys if key.strip().lower().startswith("natsfleet.") and key not in known]
+
+
+def describe_new_unknown_key(keys: Iterable[str], *, known: tuple[str, ...], existing: Container[str]) -> str | None:
+    """Return why a key is refused, if one is.
+
+    `existing` keys stay, so that what an earlier release, a restore or a migration created can still be updated.
+    """
+    for key in find_unknown_keys(keys, known=known):
+        if key in existing:
+            continue
+        if key in STREAM_KEYS or key in CONSUMER_KEYS:
+            return f"unknown key {quote(key)}; set it on a {'stream' if key in STREAM_KEYS else 'consumer'}"
+        return f"unknown key {quote(key)}; the known keys are {', '.join(known[:-1])} and {known[-1]}"
+    return None
 
 
 class SequencePair(msgspec.Struct, frozen=True):

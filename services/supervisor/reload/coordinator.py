@@ -2,23 +2,70 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
 from services.shared.process.control import ApplyJwts, ChangeAccounts, Reload, ReloadRejections
+from services.shared.telemetry.log import Level
+from services.supervisor.lifecycle.role_process import RoleProcess
 from services.supervisor.log.writer import LogWriter
-from services.supervisor.process.role_process import RoleProcess
-from services.supervisor.reload.pending import PendingReload, Requester
 from services.supervisor.reload.reloader import Reloader
 from services.supervisor.reload.result import ReloadError, ReloadResult
-from services.supervisor.status.files import StatusFiles
+from services.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
-    from services.shared.config.changes import ConfigChanges
+    from services.shared.config.summary import ConfigChanges
     from services.supervisor.reload.certificates import CertificateWatch
+
+RELOAD_TIMEOUT_NS: Final = 2_000_000_000
+"""How long to wait for the roles before treating a reload as complete."""
+
+
+Requester = Callable[[str], None]
+"""Is told the error of the reload that it has asked for, or an empty string."""
+
+
+class PendingReload:
+    """A reload that `roles` must apply by `deadline_ns`. `loaded_at_ns` identifies the reload.
+
+    A reload is only logged and acknowledged once it is in effect. A dead or unresponsive role delays that by at most
+    `RELOAD_TIMEOUT_NS`.
+    """
+
+    __slots__ = ("_pending_roles", "deadline_ns", "level", "line", "loaded_at_ns", "requester")
+
+    def __init__(
+        self,
+        *,
+        roles: Iterable[str],
+        line: str,
+        loaded_at_ns: int,
+        now_ns: int,
+        requester: Requester | None = None,
+        level: Level = "INF",
+    ) -> None:
+        self._pending_roles = set(roles)
+        self.line = line
+        self.level: Level = level
+        self.loaded_at_ns = loaded_at_ns
+        self.deadline_ns = now_ns + RELOAD_TIMEOUT_NS
+        self.requester = requester
+
+    def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
+        """Record that a role has applied the reload identified by `loaded_at_ns`."""
+        if loaded_at_ns == self.loaded_at_ns:
+            self._pending_roles.discard(role)
+
+    def on_role_exit(self, role: str) -> None:
+        """Stop waiting for a role that exited. It will be restarted with the new options."""
+        self._pending_roles.discard(role)
+
+    def is_complete(self, *, now_ns: int) -> bool:
+        """Return whether every role has applied the reload or the deadline has passed."""
+        return not self._pending_roles or now_ns >= self.deadline_ns
 
 
 class ReloadCoordinator:

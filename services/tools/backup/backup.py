@@ -14,7 +14,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.times import rfc3339
 from services.tools.backup.codec import DamageError
 from services.tools.backup.deployment import Deployment

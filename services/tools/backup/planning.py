@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import groupby
 from typing import Final
 
-from services.shared.wire.metadata_keys import TARGET_KEY
+from services.shared.wire.jetstream_values import TARGET_KEY
 from services.tools.backup.manifest import Chunk, StreamBackup, StreamKey
 
 USED_SHARE_MIN: Final = 0.25

@@ -15,7 +15,7 @@ from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
 from services.tools.backup.planning import list_dead_letter_targets

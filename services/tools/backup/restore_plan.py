@@ -22,10 +22,9 @@ from services.shared.wire.jetstream_values import ErrorInfo
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.tools.backup.deployment import Deployment
 from services.tools.backup.manifest import StreamKey
-from services.tools.backup.permissions import find_forbidden, may_have_permissions
 from services.tools.backup.repository import Repository
 from services.tools.backup.selection import RestoreSettings, Selection, WantedStream, parse_marker_run
-from services.tools.backup.survey import REQUESTS_AT_ONCE, Existing, survey
+from services.tools.backup.survey import REQUESTS_AT_ONCE, Existing, find_forbidden, may_have_permissions, survey
 from services.tools.staging import check_consumers, plan_streams
 
 NAMES_SHOWN_MAX: Final = 10

@@ -13,7 +13,7 @@ from services.shared.backup.requests import HEADROOM_BYTES, ImportBatch
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo
 from services.shared.engine.native import SequenceSet
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 from services.shared.wire.times import parse_rfc3339_ns
 from services.tools.backup.codec import DamageError

@@ -1,20 +1,54 @@
-"""Finds out what the server has under the names that a restore needs."""
+"""Finds out what the server has under the names that a restore needs, and whether the login may send its requests."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from services.shared.backup.plans import name_replacement
+from services.shared.client.client import Client
+from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, JetStream, StreamInfo, retry
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
+from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.backup.selection import MARKER_START
 
+_INVALID_BODY: Final = b"?"
+"""Every endpoint that a restore uses refuses it."""
 REQUESTS_AT_ONCE: Final = 32
 INFO_PATIENCE_S: Final = 5.0
 """A stream that has lost its quorum is a reason to restore, so the survey does not wait long for it."""
+
+
+class _User(msgspec.Struct, frozen=True):
+    permissions: object = None
+
+
+class _UserInfo(msgspec.Struct, frozen=True):
+    data: _User
+
+
+async def may_have_permissions(client: Client) -> bool:
+    """Return False if the server says that the user is not restricted."""
+    try:
+        return bool(decode_json((await client.request("$SYS.REQ.USER.INFO")).payload, _UserInfo).data.permissions)
+    except (CommandError, InvalidJsonError):
+        return True
+
+
+async def find_forbidden(js: JetStream, endpoints: Iterable[str]) -> str:
+    """Return the first endpoint to which the user may not publish, or an empty string."""
+    for endpoint in endpoints:
+        try:
+            await js.request(js.prefix + endpoint, _INVALID_BODY)
+        except ApiError as error:
+            if "Permissions Violation" in str(error):
+                return js.prefix + endpoint
+    return ""
 
 
 class Found(NamedTuple):

@@ -12,8 +12,8 @@ from services.shared.identity.nkeys import KeyKind
 from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import progress, run_command
 from services.tools.init.certificates import issue_hub_certificate
-from services.tools.init.directory import SecretsDirectory
-from services.tools.init.generated import (
+from services.tools.init.directory import (
+    SecretsDirectory,
     format_config,
     format_edge_login,
     write_leafnode_users,

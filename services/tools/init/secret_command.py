@@ -14,10 +14,21 @@ from services.shared.identity import nkeys
 from services.shared.identity.errors import NkeyError
 from services.shared.process.command_line import add_json_option, command_parser
 from services.tools.command import progress, run_command
-from services.tools.init import generated
-from services.tools.init.directory import NEXT, PREVIOUS, SecretsDirectory
+from services.tools.init.directory import (
+    EDGE_FILE,
+    NEXT,
+    PREVIOUS,
+    ROUTE_FILE,
+    SYSTEM_FILE,
+    SecretsDirectory,
+    edge_user,
+    format_edge_login,
+    write_leafnode_users,
+    write_routes,
+    write_system_users,
+)
 
-_FILES: Final = {"route": generated.ROUTE_FILE, "edge": generated.EDGE_FILE, "system": generated.SYSTEM_FILE}
+_FILES: Final = {"route": ROUTE_FILE, "edge": EDGE_FILE, "system": SYSTEM_FILE}
 _STEPS: Final = {
     "show": "change nothing",
     "stage": "accept a new value too",
@@ -87,7 +98,7 @@ def _run(options: argparse.Namespace) -> SecretState:
     state = "staged" if hub.has(file + NEXT) else "switched" if hub.has(file + PREVIOUS) else "single"
     progress(f"The {options.name} secret is {state}")
     others = hub.accepted(file)[1:] if options.name == "edge" else []
-    return SecretState(state=state, other_user=generated.edge_user(others[0]) if others else "")
+    return SecretState(state=state, other_user=edge_user(others[0]) if others else "")
 
 
 def _derive(name: str, entropy: bytes) -> str:
@@ -100,11 +111,11 @@ def _derive(name: str, entropy: bytes) -> str:
 
 def _regenerate(name: str, hub: SecretsDirectory, edge_path: Path) -> None:
     if name == "route":
-        generated.write_routes(hub, re.findall(r'"nats://route:[^@"]*@([^"]+)"', hub.read("routes.conf")))
+        write_routes(hub, re.findall(r'"nats://route:[^@"]*@([^"]+)"', hub.read("routes.conf")))
     elif name == "system":
-        generated.write_system_users(hub)
+        write_system_users(hub)
     else:
-        generated.write_leafnode_users(hub)
+        write_leafnode_users(hub)
         if (edge_path / "hub.conf").exists():
-            edge, login = SecretsDirectory(edge_path), generated.format_edge_login(hub)
+            edge, login = SecretsDirectory(edge_path), format_edge_login(hub)
             edge.write("hub.conf", re.sub(r'(?<=tls://)edge[^@"]*(?=@)', login, edge.read("hub.conf")))

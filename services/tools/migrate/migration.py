@@ -11,7 +11,7 @@ from services.shared.backup.plans import PlannedStream, PlanRequest, StreamPlan
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import JetStream, StreamInfo, StreamState
 from services.shared.config.options.jetstream import JetStreamLimits
-from services.shared.wire.metadata_keys import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
+from services.shared.wire.jetstream_values import CONSUMER_KEYS, STAGED_KEY, STREAM_KEYS, find_unknown_keys
 from services.shared.wire.quote import quote
 from services.tools.command import progress
 from services.tools.migrate import freeze

@@ -13,8 +13,7 @@ from services.shared.client.jetstream import ConsumerInfo, JetStream, StreamInfo
 from services.shared.engine.commands import SequenceRange
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.jetstream_values import SequencePair
-from services.shared.wire.metadata_keys import ORDER_KEY
+from services.shared.wire.jetstream_values import ORDER_KEY, SequencePair
 from services.tools.command import progress
 from services.tools.migrate.download import download_consumers, download_messages
 from services.tools.staging import define_consumers, load

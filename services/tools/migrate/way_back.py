@@ -18,7 +18,7 @@ from services.shared.client.jetstream import READER_PREFIX, JetStream, StreamInf
 from services.shared.engine.native import drop_origin_identities
 from services.shared.process.command_line import ProgressBar
 from services.shared.wire.go_json.fields import JsonObject
-from services.shared.wire.metadata_keys import STAGED_KEY
+from services.shared.wire.jetstream_values import STAGED_KEY
 from services.tools.command import progress
 from services.tools.migrate import freeze
 from services.tools.migrate.download import CHUNK_BYTES, CHUNK_TIMEOUT_S, save_snapshot

@@ -15,8 +15,7 @@ from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.rpc import messages as rpc
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.shared.backup.archive import END, MAGIC, encode_entry
 from services.shared.engine.operations import META
 from services.shared.wire import internal_subjects

@@ -24,7 +24,7 @@ from services.router.listeners.proxy_protocol import ProxyHeader, ProxyHeaderErr
 from services.router.websocket.cookies import cookie_credentials
 from services.router.websocket.origin import origin_policy
 from services.router.websocket.upgrade import NeedMore, UpgradeAccepted, UpgradeMachine, upgrade_rules
-from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.identity.nkeys import KeyKind
 from tests.fuzz.engine import install
 from tests.fuzz.keys import Nkey, encode

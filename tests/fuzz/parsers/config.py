@@ -23,12 +23,11 @@ from services.shared.cluster.routes.engine_transport import ping_interval_ns, ro
 from services.shared.config.errors import ConfigError, ParseError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+from services.shared.config.options.accounts import MappingDestination, SubjectMapping
 from services.shared.config.options.node import Options
 from services.shared.config.reload.diff import diff_options
 from services.shared.config.units import DurationError, parse_duration_ns, parse_integer
-from services.shared.config.urls.leafnodes import parse_leaf_url
-from services.shared.config.urls.routes import parse_route_url
+from services.shared.config.urls import parse_leaf_url, parse_route_url
 from services.shared.engine.native import Imports
 from services.shared.engine.rule_specs import StreamImportSpec
 from services.shared.engine.rules import compile_mappings, compile_permissions

@@ -14,19 +14,17 @@ import msgspec
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.api.handlers.request_info import parse_client, parse_requester_account
+from services.jetstream_node.api.handlers.request import parse_client, parse_requester_account
 from services.jetstream_node.backup.consumers import CreateStep, PositionStep
 from services.jetstream_node.consumers import validation as consumers
-from services.jetstream_node.consumers.dead_letters import parse_target
+from services.jetstream_node.consumers.metadata import parse_target
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.announcement import Announcement, decode_announcement
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.identity import parse_identity
 from services.jetstream_node.storage.node_file import parse_node_file
 from services.jetstream_node.streams import validation as streams

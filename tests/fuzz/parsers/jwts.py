@@ -28,7 +28,7 @@ from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
-from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.config.urls import LeafUrl
 from services.shared.config.validation import validate_options
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.identity import nkeys

@@ -11,9 +11,8 @@ from typing import Any, Final, Protocol
 from services.router.auth.connect_options import parse_connect_options
 from services.router.auth.errors import MalformedConnectError
 from services.router.leafnodes import outbound_handshake as leaf
-from services.router.leafnodes.admission import check_leafnode
 from services.router.leafnodes.http_handshake import HttpError, UpgradeResult, upgrade_exchange, validate_upgrade
-from services.router.leafnodes.policy import build_leaf_permissions, compile_leaf_policy
+from services.router.leafnodes.policy import build_leaf_permissions, check_leafnode, compile_leaf_policy
 from services.router.leafnodes.protocol import LeafConnect, parse_leaf_connect, redact_leaf_connect
 from services.router.websocket.upgrade import accept_value
 from services.shared.cluster.gateways import handshake as gateway

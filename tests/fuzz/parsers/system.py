@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 from starlette.datastructures import QueryParams
 
-from services.monitor.metrics.time_parsing import parse_rtt_s, parse_timestamp_s, parse_uptime_s
+from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s, parse_uptime_s
 from services.monitor.system.client import ServerQueryClient, ServerReply
 from services.monitor.system.link import Link
 from services.monitor.system.raw_json import indent_json
@@ -23,7 +23,7 @@ from services.monitor.web.query import QueryError
 from services.resolver.parser import MessageParser
 from services.router.monitoring.pages import accstatz, connz, subsz
 from services.router.monitoring.routers.merge import MergedRequest
-from services.router.mqtt.errors import StoreError
+from services.router.mqtt.client import StoreError
 from services.router.mqtt.records import State, SubscriptionList, decode_record
 from services.router.system.trace_event import parse_headers
 from services.shared.client.redrive.letters import StoredMessage, parse_letter

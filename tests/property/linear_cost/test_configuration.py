@@ -12,9 +12,8 @@ import pytest
 
 from services.shared.cluster.routes.reload import diff_routes
 from services.shared.config.callout_validation import callout_errors
-from services.shared.config.defaults import with_defaults
 from services.shared.config.fallbacks import ParsedFile
-from services.shared.config.load import no_drop_ins, no_stored_jwts
+from services.shared.config.load import no_drop_ins, no_stored_jwts, with_defaults
 from services.shared.config.options.node import Options
 from services.shared.config.reload.diff import diff_options
 from services.shared.config.schema.top_level import build_options

@@ -13,8 +13,7 @@ from services.jetstream_node.backup.adaptation import adapt_consumers
 from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.meta.placement import Candidate, select_peers
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import ExternalStream, Placement, StreamConfig, StreamSource
+from services.jetstream_node.schema.config import ConsumerConfig, ExternalStream, Placement, StreamConfig, StreamSource
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle
 from services.jetstream_node.streams.source_validation import check_sources

@@ -10,10 +10,8 @@ from typing import Any
 
 import trio
 
-from services.jetstream_node.lifecycle import JetStreamNode
-from services.jetstream_node.memory_budget import MemoryBudget
-from services.jetstream_node.resources import NodeResources
-from services.jetstream_node.role_exit import RoleExit
+from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
+from services.jetstream_node.resources import MemoryBudget, NodeResources
 from services.jetstream_node.storage.encryption import FileKeys
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.streams.registry import Account

@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.jetstream_node.memory_budget import divide_memory
+from services.jetstream_node.resources import divide_memory
 from services.shared.config.options.node import FleetOptions, Options
 
 MIB = 1 << 20

@@ -16,7 +16,7 @@ const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LedUsage(Arc<Mutex<HashMap<u32, Vec<TierUsage>>>>);
 
-/// Must equal `group_hash` in `services/jetstream_node/streams/totals.py`, also across releases.
+/// Must equal `group_hash` in `services/jetstream_node/streams/registry.py`, also across releases.
 fn group_hash(group: u32) -> u64 {
     let product = u64::from(group).wrapping_mul(HASH_MULTIPLIER);
     (product ^ (product >> 32)).wrapping_mul(HASH_MULTIPLIER)

@@ -10,8 +10,7 @@ from msgspec import Raw, Struct
 
 from services.jetstream_node.rpc.messages import LedTotals, Usage
 from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.streams.totals import CHECKSUM_MASK
+from services.jetstream_node.streams.registry import CHECKSUM_MASK, Account
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.system.jetstream_status import ApiStats
 from services.shared.wire.json_text import encode_json, merge_objects

@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.request_info import parse_client
+from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.consumers import build_restore_steps, decode_configs
@@ -18,10 +17,9 @@ from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.meta.entries import RecordBackup
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import Placement, StreamConfig
+from services.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig
 from services.shared.engine import commands, queries
 from services.shared.wire.go_json.fields import Time, Uint64
 

@@ -16,10 +16,10 @@ from services.jetstream_node.cluster.roster import peer_id
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta import entries
 from services.jetstream_node.replicas.transfers import LeaderTransfers
+from services.jetstream_node.schema.config import Placement
 from services.jetstream_node.schema.decoding import decode, decode_optional
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.schema.stream_config import Placement
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.advisories import Advisory, server_removed
 from services.jetstream_node.streams.registry import Registry

@@ -15,12 +15,10 @@ from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.config import with_api_level
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, count_consumer_replicas, with_api_level
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.info import ConsumerInfo
-from services.jetstream_node.schema.replica_counts import count_consumer_replicas
 from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories

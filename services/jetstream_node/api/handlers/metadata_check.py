@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.consumers.dead_letters import check_target, invalid_setting, parse_target
-from services.jetstream_node.consumers.key_order import check_order_key
+from services.jetstream_node.consumers.metadata import check_order_key, check_target, invalid_setting, parse_target
 from services.jetstream_node.meta.formats import check_consumer_format, require_format
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.config.units import DurationError, parse_duration_ns
-from services.shared.wire.metadata_keys import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
+from services.shared.wire.jetstream_values import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
 from services.shared.wire.stored_formats import DEAD_LETTERS_FORMAT
 
 TARGET_WAIT_S: Final = 2.0

@@ -14,13 +14,12 @@ from services.jetstream_node.api.meta_leader.room import NodeSpace, Room, insuff
 from services.jetstream_node.api.meta_leader.staging_rules import StagingRules, check_conflicts, list_overlapping
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Registry, Stream
+from services.jetstream_node.streams.registry import Account, Registry, Stream, StreamTotals
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.streams.totals import StreamTotals
 from services.shared.backup.plans import NodeShare, Staging, StreamPlan
 
 _FIRST_UNUSED_GROUP: Final = 1 << 32

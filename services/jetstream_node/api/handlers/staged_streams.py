@@ -12,8 +12,8 @@ from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from services.jetstream_node.api.meta_leader.staging_rules import StagingRules
 from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.settings import NodeSettings

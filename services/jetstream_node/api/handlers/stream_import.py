@@ -10,11 +10,11 @@ from services.jetstream_node.api.handlers.responses import Empty
 from services.jetstream_node.backup.adaptation import fit_replicas
 from services.jetstream_node.backup.consumers import build_position_step
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
-from services.jetstream_node.consumers.restored import normalize_restored
+from services.jetstream_node.consumers.validation import normalize_restored
 from services.jetstream_node.meta.formats import check_consumer_format, require_format
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.stream_store import StreamStore

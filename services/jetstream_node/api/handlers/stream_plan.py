@@ -15,15 +15,14 @@ from services.jetstream_node.api.handlers.responses import Empty
 from services.jetstream_node.api.meta_leader.room import NodeSpace
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.peer_selector import PeerSelector
-from services.jetstream_node.consumers.restored import normalize_restored
+from services.jetstream_node.consumers.validation import normalize_restored
 from services.jetstream_node.meta.formats import check_consumer_format, check_stream_format
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.rpc.messages import GetUsage
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.staging import add_marker

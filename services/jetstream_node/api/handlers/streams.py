@@ -29,11 +29,10 @@ from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamConsumerLimits
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamConsumerLimits
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity

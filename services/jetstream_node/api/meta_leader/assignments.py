@@ -17,9 +17,9 @@ from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format, require_format
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory

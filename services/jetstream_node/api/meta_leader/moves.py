@@ -19,8 +19,8 @@ from services.jetstream_node.meta.formats import require_format
 from services.jetstream_node.meta.placement import has_quorum
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import ABANDON_FORMAT

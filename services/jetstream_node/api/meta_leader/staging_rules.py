@@ -10,16 +10,16 @@ from collections.abc import Callable
 
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta.entries import CreateStream
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
-from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.source_validation import check_no_cycle
 from services.jetstream_node.streams.staging import build_replacement_config, remove_marker
+from services.jetstream_node.streams.subject_index import find_overlaps
 from services.shared.backup.plans import Staging
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.jetstream_errors import ErrorCode

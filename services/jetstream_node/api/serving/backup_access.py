@@ -11,10 +11,8 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.handlers.request import Request
-from services.jetstream_node.api.handlers.request_info import is_own_request
-from services.jetstream_node.api.serving.api_call import ApiCall
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from services.jetstream_node.api.handlers.request import Request, is_own_request
+from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry

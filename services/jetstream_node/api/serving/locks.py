@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import trio
 
 from services.jetstream_node.api.handlers import bodies
-from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.dispatcher import ApiCall
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
 

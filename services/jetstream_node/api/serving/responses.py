@@ -6,8 +6,7 @@ import random
 import time
 from typing import Final
 
-from services.jetstream_node.api.serving.api_call import ApiCall
-from services.jetstream_node.api.serving.dispatcher import Response
+from services.jetstream_node.api.serving.dispatcher import ApiCall, Response
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.messages import Message
 from services.shared.engine.native import AuditEncoder

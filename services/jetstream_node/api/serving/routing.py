@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.serving.dispatcher import ApiCall
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.reconciler import Reconciler

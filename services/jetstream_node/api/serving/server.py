@@ -11,11 +11,9 @@ from typing import Final, cast
 import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler
-from services.jetstream_node.api.handlers.request_info import parse_requester_account
-from services.jetstream_node.api.serving.api_call import ApiCall
+from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler, parse_requester_account
 from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher, Response, prepare_batch
+from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, StreamLocks

@@ -16,7 +16,7 @@ from starlette.requests import Request
 
 from services.monitor.console.access.local_link import is_login_offered, is_published_on_loopback
 from services.monitor.console.access.own_process import Endpoint, is_own_process
-from services.shared.net.http_connection import TLS_STATE
+from services.shared.net.web_server import TLS_STATE
 from services.shared.process.role_plan import RolePlan
 from services.shared.role_link.console import Visitor, is_loopback
 

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from services.router.auth.directory import ListenerKind
 from services.router.auth.result import Delegate
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_issuing import issue_jwt
+from services.shared.identity.jwt_signatures import issue_jwt
 from services.shared.identity.jwt_validation import verify_jwt
 
 AUDIENCE: Final = "nats-authorization-request"

@@ -11,11 +11,10 @@ from msgspec.structs import replace
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, ConnectionType, User, UserKind
 from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-from services.router.auth.jwt_validation import SECOND_NS, InvalidJwtError, JwtCredentials
+from services.router.auth.jwt_validation import SECOND_NS, InvalidJwtError, JwtCredentials, window_end_ns
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
 from services.router.auth.result import Authorized, UserIdentity
-from services.router.auth.time_windows import window_end_ns
-from services.shared.config.jwt.limit_tags import tagged_user_usage
+from services.shared.config.jwt.account_claims import tagged_user_usage
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, verify_jwt
 from services.shared.identity.permissions import UNLIMITED

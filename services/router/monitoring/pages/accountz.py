@@ -9,9 +9,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.monitoring.pages.subsz import SublistInfo, sublist_stats
-from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.accounts import AccountOptions, SubjectMapping
 from services.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
-from services.shared.config.options.mappings import SubjectMapping
 from services.shared.engine.views import AccountView
 from services.shared.identity.jwt_validation import decode_unverified
 from services.shared.subjects.transform import local_filter

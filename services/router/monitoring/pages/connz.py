@@ -16,10 +16,13 @@ from services.router.auth.directory import ConnectionType
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.monitoring.pages.certificates import CertificateInfo
-from services.router.monitoring.pages.rate_limits import RateLimitInfo, describe_rate_limit, waited_ns
-from services.router.monitoring.pages.subscriptions import SubscriptionDetail, SubscriptionLists, render_subscriptions
-from services.router.monitoring.pages.subsz import SubszOptions
-from services.shared.engine.views import ConnectionView
+from services.router.monitoring.pages.subsz import (
+    SubscriptionDetail,
+    SubscriptionLists,
+    SubszOptions,
+    render_subscriptions,
+)
+from services.shared.engine.views import ConnectionView, RateView
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.system.reports import Rates
 from services.shared.system.request_options import RequestOptions
@@ -29,6 +32,35 @@ from services.shared.wire.times import format_go_duration, format_uptime, rfc333
 
 LIMIT_DEFAULT: Final = 1024
 OPEN, CLOSED, ALL = 0, 1, 2
+
+
+class RateLimitInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The lower of the user's and the account's limits, and how the connection has waited for them."""
+
+    max_msgs_per_sec: int = 0
+    max_bytes_per_sec: int = 0
+    waiting: bool
+    waited_ns: int
+    refused: int = 0
+
+
+def waited_ns(rate: RateView | None, *, engine_ns: int) -> int:
+    """Return the total length of a connection's waits, including the current one."""
+    if rate is None:
+        return 0
+    return rate.waited_ns + (0 if rate.waiting_since_ns is None else max(engine_ns - rate.waiting_since_ns, 0))
+
+
+def describe_rate_limit(rate: RateView | None, *, engine_ns: int) -> RateLimitInfo | None:
+    if rate is None:
+        return None
+    return RateLimitInfo(
+        max_msgs_per_sec=rate.messages_per_s,
+        max_bytes_per_sec=rate.bytes_per_s,
+        waiting=rate.waiting_since_ns is not None,
+        waited_ns=waited_ns(rate, engine_ns=engine_ns),
+        refused=rate.refused,
+    )
 
 
 class ConnzOptions(RequestOptions, frozen=True, kw_only=True):

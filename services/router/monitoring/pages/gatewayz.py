@@ -10,10 +10,7 @@ from msgspec.structs import asdict, replace
 
 from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import Clock, ConnectionInfo
-from services.router.monitoring.pages.subscriptions import (
-    SubscriptionDetail,
-    render_subscriptions,
-)
+from services.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
 from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
 from services.shared.engine.views import ConnectionView, GatewayAccountView, InterestMode, SubscriptionView
 from services.shared.system.request_options import RequestOptions

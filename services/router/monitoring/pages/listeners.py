@@ -15,8 +15,7 @@ from services.shared.config.options.gateway import RemoteGatewayOptions
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls.leafnodes import parse_leaf_url
-from services.shared.config.urls.routes import parse_gateway_url, parse_route_url
+from services.shared.config.urls import parse_gateway_url, parse_leaf_url, parse_route_url
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,

@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 
 from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import Clock
-from services.router.monitoring.pages.subscriptions import SubscriptionDetail, subscription_detail
+from services.router.monitoring.pages.subsz import SubscriptionDetail, subscription_detail
 from services.shared.cluster.compression import reported_mode
 from services.shared.cluster.routes.local_server import permission_to_json
 from services.shared.cluster.routes.peer import Peer

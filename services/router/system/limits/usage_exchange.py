@@ -11,7 +11,7 @@ import trio
 from services.router.auth.user_counts import Update
 from services.router.lifecycle.core import RouterCore
 from services.router.system.peer_requests import PeerRequests
-from services.shared.config.options.usage_limits import NO_USER_USAGE
+from services.shared.config.options.authorization import NO_USER_USAGE
 from services.shared.engine.handover import RateReports
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.internal_subjects import LIST_USER_CONNECTIONS, RATE_DEMAND, USER_CONNECTIONS

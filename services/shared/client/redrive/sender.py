@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -11,14 +12,39 @@ from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
 from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
 from services.shared.client.redrive.letters import Header, Letter, get_message
-from services.shared.client.redrive.subjects import list_publish_subjects
 from services.shared.subjects.tokens import matches
+from services.shared.subjects.transform import find_reference
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.jetstream_values import is_valid_name
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
+_PARTITION: Final = re.compile(r"\{\{\s*[pP]artition\s*\(.*\}\}")
 _HEADERS_BYTES_MAX: Final = 65_535
 _BUCKET_PREFIXES: Final = ("KV_", "OBJ_")
+
+
+def list_publish_subjects(stored: str, *, source: str, destination: str) -> list[str]:
+    """Return the subjects that the transform from `source` to `destination` leaves as, or turns into, `stored`."""
+    untouched = [] if matches(source, stored) else [stored]
+    tokens, wildcards, rest = stored.split("."), dict[int, str](), list[str]()
+    for part in destination.split("."):
+        if not tokens:
+            return untouched
+        if part == ">":
+            rest, tokens = tokens, []
+        elif (number := find_reference(part)) is not None:
+            if wildcards.setdefault(number, token := tokens.pop(0)) != token:
+                return untouched
+        elif tokens.pop(0) != part and not _PARTITION.fullmatch(part):
+            return untouched
+    parts = source.split(".")
+    if tokens or sorted(wildcards) != list(range(1, parts.count("*") + 1)):
+        return untouched  # the transform drops a token, which is then unknown
+    values = (wildcards[number] for number in sorted(wildcards))
+    return [
+        *untouched,
+        ".".join(next(values) if each == "*" else ".".join(rest) if each == ">" else each for each in parts),
+    ]
 
 
 class RejectedError(Exception):

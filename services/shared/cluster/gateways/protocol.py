@@ -19,7 +19,7 @@ from services.shared.cluster.routes.protocol import (
     render,
     render_connect,
 )
-from services.shared.config.urls.host_port import join_host_port
+from services.shared.config.urls import join_host_port
 from services.shared.telemetry.redaction import repr_without
 
 GOSSIP: Final = 1

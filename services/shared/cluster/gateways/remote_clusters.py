@@ -28,8 +28,7 @@ from services.shared.cluster.gateways.protocol import (
     render_info,
 )
 from services.shared.cluster.routes.pool import Rejection
-from services.shared.config.urls.host_port import is_ip_address
-from services.shared.config.urls.routes import parse_gateway_url
+from services.shared.config.urls import is_ip_address, parse_gateway_url
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 

@@ -9,7 +9,7 @@ import random
 import socket
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias, assert_never
+from typing import Any, Final, Protocol, TypeAlias, assert_never
 
 import trio
 from msgspec import Struct
@@ -26,10 +26,8 @@ from services.shared.cluster.gateways.remote_clusters import (
     Solicit,
     SwitchInterestMode,
 )
-from services.shared.cluster.gateways.transport import GatewayTransport
 from services.shared.cluster.links.accept import accept_links
-from services.shared.cluster.links.backoff import JITTER_S, RETRY_S, ErrorReporting, retry_after_s
-from services.shared.cluster.links.dial import Link, dial
+from services.shared.cluster.links.dial import JITTER_S, RETRY_S, ErrorReporting, Link, dial, retry_after_s
 from services.shared.cluster.links.handshake import (
     Credentials,
 )
@@ -43,9 +41,10 @@ from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.gateway import GatewayOptions
-from services.shared.config.urls.routes import RouteUrl, parse_gateway_url
+from services.shared.config.urls import RouteUrl, parse_gateway_url
+from services.shared.engine.layers import Layers
 from services.shared.identity.passwords import is_bcrypt
-from services.shared.net.pins import UNPINNED_TEXT
+from services.shared.net.tls import UNPINNED_TEXT
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -57,6 +56,31 @@ MOVE_POLL_S: Final = 0.02
 
 HandshakeResult: TypeAlias = Established | Failed | str
 """A handshake outcome, or an error message if the connection failed."""
+
+
+class GatewayTransport(Protocol):
+    """Owns established gateway connections."""
+
+    def next_cid(self) -> int:
+        """Allocate a connection ID."""
+
+    def hand_over(self, fd: int, layers: Layers, connection: Connection) -> None:
+        """Take ownership of a connection's socket and transport layers."""
+
+    def send_line(self, cid: int, line: bytes) -> None:
+        """Send a protocol line over a gateway or route connection."""
+
+    def switch_interest_mode(self, cid: int, account: bytes, *, complete: bool) -> None:
+        """Begin or complete an account's switch to interest-only mode."""
+
+    def close(self, cid: int, reason: CloseReason, text: str = "") -> None:
+        """Close a connection, first sending `text` as `-ERR` if set.
+
+        `GatewayService.on_closed` is called afterwards.
+        """
+
+    def resume_reading(self, cid: int) -> None:
+        """Resume reading after an INFO has been handled."""
 
 
 class GatewayTls(Struct, frozen=True, kw_only=True):

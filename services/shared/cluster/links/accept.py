@@ -8,8 +8,7 @@ from typing import Final
 
 import trio
 
-from services.shared.cluster.links.backoff import RETRY_S
-from services.shared.cluster.links.dial import Link, LinkError, format_socket_error
+from services.shared.cluster.links.dial import RETRY_S, Link, LinkError, format_socket_error
 from services.shared.cluster.links.tls import LinkTlsError
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.telemetry.boundary import Boundary

@@ -1,4 +1,4 @@
-"""Looks up a server's name and connects to its addresses. The name may come from a peer, and so be malformed."""
+"""Connects to a server's addresses, and paces the retries. The name may come from a peer, and so be malformed."""
 
 from __future__ import annotations
 
@@ -13,9 +13,13 @@ import trio
 from msgspec import Struct
 
 from services.shared.config.options.cluster import DIAL_TIMEOUT_NS
-from services.shared.config.urls.host_port import join_host_port
+from services.shared.config.urls import join_host_port
 from services.shared.net.layered_stream import LayeredStream
 
+RETRY_S: Final = 1.0
+RETRY_MAX_S: Final = 30.0
+JITTER_S: Final = 0.1
+_DOUBLINGS_MAX: Final = 5
 PORT_MAX: Final = 65_535
 LOOKUP_TIMEOUT_S: Final = 20.0
 """The C library waits 5 s for each of up to three name servers."""
@@ -26,6 +30,25 @@ NEXT_ADDRESS_AFTER_S: Final = 0.25
 """How long an address may stay silent before the next one is dialed too (RFC 8305)."""
 
 _Outcome = TypeVar("_Outcome")
+
+
+class ErrorReporting(Struct, frozen=True, kw_only=True):
+    """Logs the first failure and then every Nth: N is `connect` until the first success, and `reconnect` afterwards."""
+
+    connect: int
+    reconnect: int
+
+    def is_due(self, attempt: int, *, connected_before: bool) -> bool:
+        """Return whether this attempt's failure should be logged."""
+        every = self.reconnect if connected_before else self.connect
+        return attempt == 1 or (every > 0 and attempt % every == 0)
+
+
+def retry_after_s(attempts: int, *, backoff: bool) -> float:
+    """Return the delay after `attempts` consecutive failures. With `backoff`, it doubles up to `RETRY_MAX_S`."""
+    if not backoff or attempts < 1:
+        return RETRY_S
+    return min(RETRY_S * (1 << min(attempts - 1, _DOUBLINGS_MAX)), RETRY_MAX_S)
 
 
 class LinkError(Exception):

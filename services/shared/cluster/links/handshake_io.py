@@ -10,7 +10,7 @@ import trio
 
 from services.shared.cluster.links.dial import LinkError
 from services.shared.cluster.links.handshake import CheckPassword, Handshake, Request, StartCompression, StartTls
-from services.shared.config.options.compression import DEFAULT_RTT_THRESHOLDS_NS
+from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS
 from services.shared.identity.password_checks import password_checks
 from services.shared.net.layered_stream import LayeredStream
 

@@ -11,13 +11,12 @@ from msgspec.structs import replace
 from services.shared.cluster.certificate_auth import CertificateAuth
 from services.shared.cluster.links.dial import LinkError
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.urls.host_port import is_ip_address
+from services.shared.config.urls import is_ip_address
 from services.shared.engine.native import TlsClient, TlsError, TlsServer, TlsSession
 from services.shared.identity.certificates import parse_certificate
 from services.shared.identity.errors import CertificateError
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.pins import matches_pins
-from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server
+from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server, matches_pins
 from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
 
 

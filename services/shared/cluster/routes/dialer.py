@@ -15,8 +15,17 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.cluster.links.backoff import JITTER_S, RETRY_S, ErrorReporting, retry_after_s
-from services.shared.cluster.links.dial import Link, LinkError, dial, format_socket_error, resolve
+from services.shared.cluster.links.dial import (
+    JITTER_S,
+    RETRY_S,
+    ErrorReporting,
+    Link,
+    LinkError,
+    dial,
+    format_socket_error,
+    resolve,
+    retry_after_s,
+)
 from services.shared.cluster.links.handshake import (
     Credentials,
 )
@@ -26,7 +35,6 @@ from services.shared.cluster.links.handshake_io import (
     send_error,
 )
 from services.shared.cluster.links.tls import LinkTls
-from services.shared.cluster.routes.actions import Dial
 from services.shared.cluster.routes.addresses import SELF, RouteAddresses
 from services.shared.cluster.routes.handshake import (
     Established,
@@ -34,13 +42,12 @@ from services.shared.cluster.routes.handshake import (
     OutboundHandshake,
     duplicate_route,
 )
-from services.shared.cluster.routes.mesh import Mesh
+from services.shared.cluster.routes.mesh import Dial, Mesh
 from services.shared.cluster.routes.pool import RouteKey
 from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT
 from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.urls.host_port import is_ip_address
-from services.shared.config.urls.routes import RouteUrl, parse_route_url
+from services.shared.config.urls import RouteUrl, is_ip_address, parse_route_url
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 

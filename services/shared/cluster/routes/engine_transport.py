@@ -11,10 +11,9 @@ from services.shared.cluster.compression import is_s2_mode
 from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.pool import PoolConfig, RouteKey
-from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
 from services.shared.config.options.node import Options
-from services.shared.config.urls.routes import parse_route_url
+from services.shared.config.urls import parse_route_url
 from services.shared.engine.handover import Admission, OriginSupport, RemoteServer, TimeoutOverrides
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers

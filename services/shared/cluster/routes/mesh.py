@@ -6,12 +6,12 @@ A server is a member while at least one route to it is up. Event methods return 
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, ResendInterest, SendLine
 from services.shared.cluster.routes.local_server import LocalServer, build_info_fields, connect_line
 from services.shared.cluster.routes.peer import Peer, encode_gossip
 from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, Rejection, RouteKey, routes_to_dial
@@ -22,6 +22,45 @@ from services.shared.wire.quote import quote
 
 RESERVED_NAME: Final = "_"
 NO_POOLING: Final = PoolConfig()
+
+
+class SendLine(Struct, frozen=True, kw_only=True):
+    """Send a line over a connection."""
+
+    cid: int
+    line: bytes
+
+
+class Drop(Struct, frozen=True, kw_only=True):
+    """Close a connection."""
+
+    cid: int
+    reason: CloseReason
+
+
+class Dial(Struct, frozen=True, kw_only=True):
+    """Connect to a server discovered through gossip."""
+
+    server_id: str
+    url: str
+    auth_required: bool
+    gossip_mode: int
+
+
+class ResendInterest(Struct, frozen=True, kw_only=True):
+    """Resend subscription interest because the peer's export permissions changed."""
+
+    cid: int
+
+
+class ClearInterest(Struct, frozen=True, kw_only=True):
+    """Clear the peer's interest in an account on this route. The peer will resend it on another route."""
+
+    cid: int
+    account: str
+
+
+Action: TypeAlias = SendLine | ResendInterest | Drop | Dial | ClearInterest
 
 
 class Mesh:

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from services.shared.cluster.links.backoff import JITTER_S, RETRY_MAX_S, RETRY_S
+from services.shared.cluster.links.dial import JITTER_S, RETRY_MAX_S, RETRY_S
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import RouteKey
 

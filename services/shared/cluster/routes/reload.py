@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from services.shared.cluster.compression import needs_reconnect
-from services.shared.cluster.routes.actions import Drop
+from services.shared.cluster.routes.mesh import Drop
 from services.shared.cluster.routes.peer import Peer
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.wire.close_reasons import CloseReason

@@ -10,7 +10,7 @@ from services.shared.config.errors import ValidationError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
-from services.shared.config.urls.routes import parse_route_url
+from services.shared.config.urls import parse_route_url
 
 
 def with_cluster_flags(options: Options, flags: FlagOverrides) -> Options:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
+from services.shared.config.errors import ParseError
 from services.shared.config.jwt.account_rules import PERCENT, account_errors
-from services.shared.config.jwt.activations import parse_activation
-from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_sampling
-from services.shared.config.jwt.limit_tags import with_tagged_limits
+from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_activation, parse_sampling
+from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.accounts import (
     AccountClaims,
     AccountJetStream,
@@ -19,8 +20,11 @@ from services.shared.config.options.accounts import (
     AccountTrace,
     ExternalAuthorization,
     JetStreamTier,
+    MappingDestination,
     SigningKey,
+    SubjectMapping,
 )
+from services.shared.config.options.authorization import NO_USER_USAGE, UserUsage
 from services.shared.config.options.imports_exports import (
     Export,
     Import,
@@ -30,22 +34,68 @@ from services.shared.config.options.imports_exports import (
     StreamExport,
     StreamImport,
 )
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+from services.shared.config.units import parse_integer
+from services.shared.identity.claim_rules import parse_revocations
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import UNLIMITED
-from services.shared.identity.revocations import parse_revocations
 from services.shared.identity.user_limits import get_limit, parse_permission_claims
 from services.shared.subjects.transform import find_mapping_error, number_wildcards
 from services.shared.wire.quote import quote
 
+_NAMESPACE: Final = "natsfleet:"
+_PREFIXES: Final = (f"{_NAMESPACE}max-", f"{_NAMESPACE}user-max-")
+_MODE_PREFIX: Final = f"{_NAMESPACE}over-rate:"
+_NUMBER: Final = re.compile(r"[0-9]{1,18}(?:[kmg](?:b|i|ib)?)?")
+_RATE_FIELDS: Final = {"max-msgs-per-sec": "rates.msgs_per_s", "max-bytes-per-sec": "rates.bytes_per_s"}
+_USER_FIELDS: Final = {**_RATE_FIELDS, "max-connections": "max_connections"}
+_ACCOUNT_FIELDS: Final = _RATE_FIELDS | {f"user-{name}": f"per_user.{field}" for name, field in _USER_FIELDS.items()}
 _RESPONSE_TYPES: Final = {"": "Singleton", "Singleton": "Singleton", "Stream": "Streamed", "Chunked": "Chunked"}
 ERRORS_MAX: Final = 32
 """Maximum number of validation errors in one message."""
 _SCOPE: Final = "user_scope"
 
 _NO_STORAGE: Final = AccountJetStream(max_memory_bytes=0, max_file_bytes=0)
+
+
+def with_tagged_limits(limits: AccountLimits, tags: Iterable[str]) -> AccountLimits:
+    """Add the limits in an account's tags. Raise ClaimsRuleError for a malformed one."""
+    return apply_fields(limits, _read_tags(tags, _ACCOUNT_FIELDS))
+
+
+def tagged_user_usage(tags: Iterable[str]) -> UserUsage:
+    """Return the limits in a user's tags. Raise ClaimsRuleError for a malformed one."""
+    fields = _read_tags(tags, _USER_FIELDS)
+    return apply_fields(NO_USER_USAGE, fields) if fields else NO_USER_USAGE
+
+
+def _read_tags(tags: Iterable[str], known: Mapping[str, str]) -> Fields:
+    fields: Fields = {}
+    for tag in (tag for tag in map(str.lower, tags) if tag.startswith((*_PREFIXES, _MODE_PREFIX))):
+        if tag.startswith(_MODE_PREFIX):
+            if tag != f"{_MODE_PREFIX}refuse":
+                raise ClaimsRuleError(f"tag {quote(tag)} must end in refuse; without the tag, a publisher waits")
+            fields["rates.refuses"] = True
+            continue
+        name, _, text = tag.removeprefix(_NAMESPACE).partition(":")
+        if name not in known:
+            raise ClaimsRuleError(f"tag {quote(tag)} names an unknown limit, expected one of {', '.join(known)}")
+        value, lowest = _parse_number(text), 0 if name.endswith("connections") else 1
+        if value is None or value < lowest:
+            raise ClaimsRuleError(
+                f"tag {quote(tag)} must end in a whole number of at least {lowest}, such as 500 or 2k"
+            )
+        if fields.setdefault(known[name], value) != value:
+            raise ClaimsRuleError(f"tag {quote(tag)} contradicts another {name} tag; remove one of them")
+    return fields
+
+
+def _parse_number(text: str) -> int | None:
+    try:
+        return parse_integer(text) if _NUMBER.fullmatch(text) else None
+    except ParseError:
+        return None
 
 
 def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:

@@ -7,24 +7,45 @@ exporter can change its JWT at any time.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
 from services.shared.config.export_index import AccountExports
 from services.shared.config.import_validation import find_invalid_imports
-from services.shared.config.jwt.activations import find_activation_problem, list_signing_keys
-from services.shared.config.jwt.operator_claims import strict_issuers
+from services.shared.config.jwt.import_export_rules import find_activation_problem, list_signing_keys
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
 from services.shared.config.options.imports_exports import Export, InactiveImport, ServiceImport, StreamImport
 from services.shared.config.options.node import Options
+from services.shared.identity.jwt_validation import decode_unverified, get_claim, get_strings
 
+URL_RESOLVER: Final = "URL"
 PLACEHOLDER_CLAIMS: Final = AccountClaims(jwt="", issuer="")
 """Claims of a system account whose JWT has not arrived yet. A holder of the account's key can push it."""
 
 _ExportT = TypeVar("_ExportT", bound=Export)
 _ImportT = TypeVar("_ImportT", StreamImport, ServiceImport)
+
+
+def with_operator_defaults(options: Options) -> Options:
+    """Accept any operator's system account, and resolve accounts at a single operator's `account_server_url`."""
+    operators = options.operators
+    claims = [decode_unverified(token)["nats"] for token in operators.jwts]
+    if options.system_account and any(nats.get("system_account") == options.system_account for nats in claims):
+        operators = replace(operators, system_account=options.system_account)
+    url = get_claim(claims[0], "account_server_url", str) if len(claims) == 1 else ""
+    if not operators.resolver and url.lower().startswith(("http://", "https://")):
+        operators = replace(operators, resolver=URL_RESOLVER, url=f"{url.rstrip('/')}/accounts/")
+    return replace(options, operators=operators)
+
+
+@lru_cache(maxsize=1)
+def strict_issuers(operator_jwts: tuple[str, ...]) -> frozenset[str]:
+    """Return the signing keys of operators with `strict_signing_key_usage`. Their accounts must use signing keys too."""
+    claims = [decode_unverified(token)["nats"] for token in operator_jwts]
+    strict = [nats for nats in claims if get_claim(nats, "strict_signing_key_usage", bool)]
+    return frozenset(key for nats in strict for key in get_strings(nats, "signing_keys"))
 
 
 def with_trusted_accounts(options: Options) -> Options:

@@ -1,4 +1,4 @@
-"""Account options: limits, users, imports, exports and JWT claims."""
+"""Account options: limits, users, subject mappings, imports, exports and JWT claims."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from services.shared.config.options.usage_limits import NO_RATES, NO_USER_USAGE, Rates, UserUsage
+from services.shared.config.options.authorization import NO_RATES, NO_USER_USAGE, Rates, UserUsage
 
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
@@ -19,9 +19,23 @@ if TYPE_CHECKING:
         StreamExport,
         StreamImport,
     )
-    from services.shared.config.options.mappings import SubjectMapping
+    from services.shared.identity.claim_rules import Revocations
     from services.shared.identity.permissions import Permissions
-    from services.shared.identity.revocations import Revocations
+
+
+class MappingDestination(Struct, frozen=True, kw_only=True):
+    """One destination of a subject mapping; `weight` is a percentage."""
+
+    subject: str
+    weight: int = 100
+    cluster: str = ""
+
+
+class SubjectMapping(Struct, frozen=True, kw_only=True):
+    """A source subject and its weighted destinations."""
+
+    source: str
+    destinations: tuple[MappingDestination, ...]
 
 
 class AccountLimits(Struct, frozen=True, kw_only=True):

@@ -1,16 +1,35 @@
-"""Options for users and for the `authorization` and `proxies` blocks."""
+"""Options for users and their limits, and for the `authorization` and `proxies` blocks."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.usage_limits import NO_USER_USAGE, UserUsage
 from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.identity.permissions import Permissions
+
+
+class Rates(Struct, frozen=True, kw_only=True):
+    """How much an account or a user may publish, on all nodes together."""
+
+    msgs_per_s: int = -1
+    bytes_per_s: int = -1
+    refuses: bool = False
+    """Messages above any of a connection's rates are refused instead of delayed."""
+
+
+class UserUsage(Struct, frozen=True, kw_only=True):
+    """The limits on all connections of one user."""
+
+    rates: Rates = Rates()
+    max_connections: int = -1
+
+
+NO_RATES: Final = Rates()
+NO_USER_USAGE: Final = UserUsage()
 
 
 class UserOptions(Struct, frozen=True, kw_only=True):

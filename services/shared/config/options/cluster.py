@@ -1,4 +1,4 @@
-"""Cluster and route options."""
+"""Cluster and route options, and the compression of connections between servers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 
@@ -14,11 +13,19 @@ if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
     from services.shared.identity.permissions import Permissions
 
-
+DEFAULT_RTT_THRESHOLDS_NS: Final = (10_000_000, 50_000_000, 100_000_000)
+"""RTT limits up to which `s2_auto` selects `s2_uncompressed`, `s2_fast` and `s2_better`."""
 DIAL_TIMEOUT_NS: Final = 4 * SECOND
 """The time for a TCP connection to another server. It covers a satellite link, and two lost SYN packets elsewhere."""
 ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 """Upper limit on the route ping interval, regardless of configuration."""
+
+
+class CompressionOptions(Struct, frozen=True, kw_only=True):
+    """A compression mode as sent in INFO. The thresholds apply to `s2_auto`."""
+
+    mode: str
+    rtt_thresholds_ns: tuple[int, ...] = DEFAULT_RTT_THRESHOLDS_NS
 
 
 class ClusterOptions(Struct, frozen=True, kw_only=True):

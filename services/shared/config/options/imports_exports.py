@@ -9,7 +9,7 @@ from msgspec import Struct
 from services.shared.config.units import SECOND
 
 if TYPE_CHECKING:
-    from services.shared.identity.revocations import Revocations
+    from services.shared.identity.claim_rules import Revocations
 
 
 class ValidityPeriod(Struct, frozen=True, kw_only=True):

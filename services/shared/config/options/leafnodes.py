@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from services.shared.config.options.cluster import DIAL_TIMEOUT_NS
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import DIAL_TIMEOUT_NS, CompressionOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 

@@ -1,4 +1,4 @@
-"""Top-level node options, logging options and the `fleet` block."""
+"""Top-level node options, logging options, feature flags and the `fleet` block."""
 
 from __future__ import annotations
 
@@ -9,23 +9,30 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 from msgspec import Struct
 
 from services.shared.config.options.authorization import AuthorizationOptions
-from services.shared.config.options.feature_flags import FeatureFlags
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
-    from services.shared.config.options.account_server import AccountServerOptions
-    from services.shared.config.options.accounts import AccountOptions
+    from services.shared.config.options.accounts import AccountOptions, SubjectMapping
     from services.shared.config.options.authorization import ProxiesOptions
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
-    from services.shared.config.options.mappings import SubjectMapping
-    from services.shared.config.options.mqtt import MqttOptions
+    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
+    from services.shared.config.options.operators import AccountServerOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
-    from services.shared.config.options.websocket import WebsocketOptions
+
+
+class FeatureFlags(Struct, frozen=True, kw_only=True):
+    """Flags that add the domain and account to subjects, so that permissions can tell them apart.
+
+    `js_ack_fc_v2` covers ack and flow control subjects, and `js_api_reply_v2` the inboxes of mirrors and sources.
+    """
+
+    js_ack_fc_v2: bool = False
+    js_api_reply_v2: bool = False
 
 
 class LogOptions(Struct, frozen=True, kw_only=True):

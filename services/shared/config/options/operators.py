@@ -12,6 +12,15 @@ if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
+class AccountServerOptions(Struct, frozen=True, kw_only=True):
+    """`fleet { account_server { ... } }`. A `port` of -1 picks a free port; `read_only` rejects updates."""
+
+    host: str = "127.0.0.1"
+    port: int = 9090
+    read_only: bool = False
+    tls: TlsOptions | None = None
+
+
 class ResolverDirectory(Struct, frozen=True, kw_only=True):
     """Options of a directory resolver (`full` or `cache`).
 

@@ -18,9 +18,9 @@ from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.gateway import GatewayOptions
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.config.units import SECOND, format_float
 from services.shared.config.validation import configured_users
 from services.shared.wire.quote import quote

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import CompressionOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-from services.shared.config.urls.leafnodes import redact_leaf_url
+from services.shared.config.urls import redact_leaf_url
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 

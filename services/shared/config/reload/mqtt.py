@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.wire.times import format_go_duration
 

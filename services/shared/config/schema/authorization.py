@@ -1,4 +1,4 @@
-"""Schema of the `authorization` block and of user lists.
+"""Schema of the `authorization` block, with its `auth_callout`, and of user lists.
 
 Usernames and nkeys must be unique across the whole file.
 """
@@ -17,6 +17,7 @@ from services.shared.config.schema.rules import (
     Entry,
     SchemaContext,
     as_map,
+    as_string,
     boolean,
     format_value,
     go_type,
@@ -29,11 +30,57 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.schema.usage_limits import parse_user_usage
 from services.shared.config.syntax.parser import Value
+from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.quote import quote
 
 CONNECTION_TYPES: Final = frozenset(
     ("STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS")
+)
+
+
+def parse_auth_callout(entry: Entry) -> CalloutOptions:
+    block, diagnostics = entry.value.data, entry.context.diagnostics
+    if not isinstance(block, dict):
+        raise entry.error(f"Expected authorization callout to be a map/struct, got {format_value(block)}")
+    errors_before = diagnostics.error_count
+    options = apply_fields(CalloutOptions(), read_block(block, _CALLOUT_RULES, entry.context))
+    if diagnostics.error_count == errors_before:
+        at = last_position(block, entry.value.at)
+        if not options.issuer:
+            diagnostics.add_error("Authorization callouts require an issuer to be specified", at=at)
+        elif not options.auth_users:
+            diagnostics.add_error("Authorization callouts require authorized users to be specified", at=at)
+    return options if options.account else replace(options, account=CalloutOptions().account)
+
+
+def _issuer(entry: Entry) -> str:
+    return _public_key(entry, KeyKind.ACCOUNT, expected="user to be a valid public account nkey")
+
+
+def _xkey(entry: Entry) -> str:
+    return _public_key(entry, KeyKind.CURVE, expected="xkey to be a valid public xkey")
+
+
+def _public_key(entry: Entry, kind: KeyKind, *, expected: str) -> str:
+    key = string(entry)
+    if not is_public(key, kind):
+        raise entry.error(f"Expected callout {expected}, got {'a seed' if key.startswith('S') else quote(key)}")
+    return key
+
+
+def _names(entry: Entry) -> tuple[str, ...]:
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"Expected {entry.key.lower()} field to be an array, got {go_type(entry.value.data)}")
+    return tuple(as_string(element) for element in entry.value.data)
+
+
+_CALLOUT_RULES: Final = table(
+    ("issuer", "issuer", _issuer),
+    ("account acc", "account", string),
+    ("auth_users users", "auth_users", _names),
+    ("xkey key", "xkey", _xkey),
+    ("allowed_accounts", "allowed_accounts", _names),
 )
 
 
@@ -113,7 +160,6 @@ def _is_user_key(text: str) -> bool:
 
 
 def _auth_callout(entry: Entry) -> CalloutOptions:
-    from services.shared.config.schema.auth_callout import parse_auth_callout  # Lazy import: rarely used.
 
     return parse_auth_callout(entry)
 

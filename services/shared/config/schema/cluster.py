@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
 from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
     Entry,
@@ -23,7 +22,7 @@ from services.shared.config.schema.rules import (
     table,
     write_timeout,
 )
-from services.shared.config.urls.routes import parse_route_url, redact_route_url
+from services.shared.config.urls import parse_route_url, redact_route_url
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.times import format_go_duration
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from services.shared.config.errors import ValidationError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.compression import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
+from services.shared.config.options.cluster import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
 from services.shared.config.schema.rules import Entry, as_list, as_string, go_type, read_block, string, table
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.wire.quote import quote

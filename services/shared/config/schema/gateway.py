@@ -24,7 +24,7 @@ from services.shared.config.schema.rules import (
     write_timeout,
 )
 from services.shared.config.syntax.parser import Value
-from services.shared.config.urls.routes import parse_gateway_url, redact_route_url
+from services.shared.config.urls import parse_gateway_url, redact_route_url
 
 
 def parse_gateway(entry: Entry) -> GatewayOptions:

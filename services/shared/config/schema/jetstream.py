@@ -24,8 +24,7 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field,
 )
-from services.shared.config.schema.tuning import ignored
-from services.shared.config.schema.unsupported import reject_unsupported
+from services.shared.config.schema.unsupported import ignored, reject_unsupported
 from services.shared.wire.quote import quote
 
 _SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import CompressionOptions
 from services.shared.config.options.leafnodes import (
     LeafnodesOptions,
     LeafUserOptions,
@@ -41,7 +41,7 @@ from services.shared.config.schema.rules import (
 from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.config.syntax.parser import Value
 from services.shared.config.units import seconds_to_ns
-from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
+from services.shared.config.urls import parse_leaf_url, redact_leaf_url
 from services.shared.wire.quote import quote
 
 _VERSION: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})(-.*)?")

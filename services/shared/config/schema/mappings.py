@@ -7,7 +7,7 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+from services.shared.config.options.accounts import MappingDestination, SubjectMapping
 from services.shared.config.schema.rules import Entry, SchemaContext, as_map, format_value, read_block, string, table
 from services.shared.config.syntax.parser import Value
 from services.shared.subjects.tokens import is_valid_subject

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.options.listeners import MqttOptions
 from services.shared.config.schema.listener import authorization, listen, listen_host
 from services.shared.config.schema.rules import Entry, boolean, duration, go_type, integer, read_block, string, table
 from services.shared.config.schema.tls import parse_tls

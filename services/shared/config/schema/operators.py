@@ -3,15 +3,28 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NoReturn
 from urllib.parse import urlsplit
 
 from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.jwt.account_claims import build_account_options
-from services.shared.config.nested_fields import Fields
+from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.schema.rules import Entry, go_type, warn_replaced
+from services.shared.config.options.operators import ResolverDirectory
+from services.shared.config.schema.rules import (
+    Entry,
+    Table,
+    as_map,
+    boolean,
+    duration,
+    go_type,
+    integer,
+    read_block,
+    string,
+    table,
+    warn_replaced,
+)
 from services.shared.config.syntax.parser import Value
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError, ClaimsRuleError
@@ -20,12 +33,64 @@ from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.quote import quote
 
+DEFAULT_CACHE_LIMIT: Final = 1000
 MEMORY: Final = "MEMORY"
 FULL: Final = "FULL"
 CACHE: Final = "CACHE"
 _INLINE: Final = "eyJ"
 URL: Final = "URL"
 _URL: Final = re.compile(r"URL\((.*)\)", re.IGNORECASE)
+
+
+def parse_full_resolver(entry: Entry) -> ResolverDirectory:
+    return _directory(entry, ResolverDirectory(path=""), _FULL)
+
+
+def parse_cache_resolver(entry: Entry) -> ResolverDirectory:
+    return _directory(
+        entry, ResolverDirectory(path="", limit=DEFAULT_CACHE_LIMIT, is_cache=True, may_delete=True), _CACHE
+    )
+
+
+def _directory(entry: Entry, default: ResolverDirectory, rules: Table) -> ResolverDirectory:
+    block = {key: value for key, value in as_map(entry.value).items() if key.lower() != "type"}
+    directory = apply_fields(default, read_block(block, rules, entry.context))
+    if not directory.path:
+        raise entry.error("dir has no value and needs to point to a directory")
+    if directory.deletes_files and not directory.may_delete:
+        raise entry.error("hard_delete has no effect without delete")
+    if directory.timeout_ns <= 0:
+        raise entry.error("timeout must be greater than zero")
+    return directory
+
+
+def _limit(entry: Entry) -> int:
+    """Parse `limit`. Zero and negative values mean unlimited."""
+    return max(integer(entry), 0)
+
+
+def _reject_with(reason: str) -> Callable[[Entry], NoReturn]:
+    def reject(entry: Entry) -> NoReturn:
+        raise entry.error(reason)
+
+    return reject
+
+
+_SHARED: Final = (("dir", "path", string), ("limit", "limit", _limit), ("timeout", "timeout_ns", duration))
+_FULL: Final = table(
+    *_SHARED,
+    ("allow_delete", "may_delete", boolean),
+    ("hard_delete", "deletes_files", boolean),
+    ("interval", "interval_ns", duration),
+    ("ttl", "ttl", _reject_with("FULL does not accept ttl")),
+)
+_CACHE: Final = table(
+    *_SHARED,
+    ("ttl", "ttl_ns", duration),
+    ("interval", "interval", _reject_with("CACHE does not accept sync")),
+    ("allow_delete", "allow_delete", _reject_with("CACHE does not accept allow_delete")),
+    ("hard_delete", "hard_delete", _reject_with("CACHE does not accept hard_delete")),
+)
 
 
 def parse_operators(entry: Entry) -> Fields:
@@ -70,12 +135,8 @@ def parse_resolver(entry: Entry) -> Fields:
         kind = kinds[0].value.data if kinds else ""
         data = kind if isinstance(kind, str) else ""
         if data.lower() == "full":
-            from services.shared.config.schema.resolver import parse_full_resolver
-
             return {"operators.resolver": FULL, "operators.directory": parse_full_resolver(entry)}
         if data.lower() == "cache":
-            from services.shared.config.schema.resolver import parse_cache_resolver
-
             return {"operators.resolver": CACHE, "operators.directory": parse_cache_resolver(entry)}
     if not isinstance(data, str):
         raise entry.error(f"error parsing operator resolver, wrong type {go_type(data)}")

@@ -23,7 +23,7 @@ from services.shared.config.units import (
     parse_duration_ns,
     seconds_to_ns,
 )
-from services.shared.config.urls.host_port import split_host_port
+from services.shared.config.urls import split_host_port
 from services.shared.wire.quote import quote
 
 _PORT = re.compile(r"[+-]?[0-9]{1,18}")

@@ -12,7 +12,6 @@ from services.shared.config.errors import Diagnostics
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions
 from services.shared.config.options.node import FleetOptions, Options
-from services.shared.config.schema.logging import LOGGING
 from services.shared.config.schema.rules import (
     Entry,
     SchemaContext,
@@ -30,7 +29,7 @@ from services.shared.config.schema.rules import (
     table,
     write_timeout,
 )
-from services.shared.config.schema.tuning import ignored, parse_feature_flags
+from services.shared.config.schema.unsupported import ignored, parse_feature_flags
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap
 from services.shared.config.units import SECOND, DurationError, parse_duration_ns
@@ -38,17 +37,41 @@ from services.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts
-    from services.shared.config.options.accounts import AccountOptions
+    from services.shared.config.options.accounts import AccountOptions, SubjectMapping
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
-    from services.shared.config.options.mappings import SubjectMapping
-    from services.shared.config.options.mqtt import MqttOptions
+    from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
-    from services.shared.config.options.websocket import WebsocketOptions
 
 _LAME_DUCK_MIN_NS: Final = 30 * SECOND
 _SUB_TOKENS_MAX: Final = 255
+
+
+def _verbose(entry: Entry) -> dict[str, object]:
+    verbose = boolean(entry)
+    return {"log.trace_verbose": verbose, "log.trace": verbose}
+
+
+def _headers(entry: Entry) -> dict[str, object]:
+    headers = boolean(entry)
+    return {"log.trace_headers": headers, "log.trace": headers}
+
+
+LOGGING: Final = table(
+    ("debug", "log.debug", boolean),
+    ("trace", "log.trace", boolean),
+    ("trace_verbose", "*", _verbose),
+    ("trace_headers", "*", _headers),
+    ("logtime", "log.logtime", boolean),
+    ("logtime_utc", "log.logtime_utc", boolean),
+    ("log_file logfile", "log.log_file", string),
+    ("log_size_limit logfile_size_limit", "log.log_size_limit_bytes", integer),
+    ("log_max_num logfile_max_num", "log.log_max_num", integer),
+    ("syslog", "log.syslog", boolean),
+    ("remote_syslog", "log.remote_syslog", string),
+    ("max_traced_msg_len", "log.max_traced_msg_len", integer),
+)
 
 
 def build_options(
@@ -64,9 +87,8 @@ def build_options(
     fields["file_warnings"] = tuple(dict.fromkeys((*base.file_warnings, *context.replacements)))
     options = apply_fields(base, fields)
     if options.operators.enabled:
-        from services.shared.config.jwt.operator_claims import with_operator_defaults
         from services.shared.config.jwt.pushed_accounts import with_pushed_accounts
-        from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
+        from services.shared.config.jwt.trusted_accounts import with_operator_defaults, with_trusted_accounts
 
         options = with_trusted_accounts(with_pushed_accounts(with_operator_defaults(options), read_stored_jwts))
     return options, diagnostics

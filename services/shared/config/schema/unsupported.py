@@ -1,14 +1,49 @@
-"""nats-server options that natsfleet does not support yet.
+"""nats-server options that natsfleet rejects or ignores, and the feature flags.
 
-They are rejected with a specific reason instead of "unknown field". To add support for one, move its row to a schema
-table.
+An unsupported option is rejected with a specific reason instead of "unknown field". To add support for one, move its
+row to a schema table.
+
+An ignored option is validated, passes `-t` and logs one warning at startup.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from services.shared.config.schema.rules import Entry
+from services.shared.config.nested_fields import Fields
+from services.shared.config.options.node import FeatureFlags
+from services.shared.config.schema.rules import Converter, Entry, go_type
+from services.shared.wire.quote import quote
+
+_RAFT_FLAGS: Final = ("js_raft_delete_range", "js_snapshot_sources")
+
+
+def ignored(convert: Converter, reason: str) -> Converter:
+    """Return a converter that sets no field, and warns unless the value is zero or false."""
+
+    def convert_and_warn(entry: Entry) -> Fields:
+        if convert(entry):
+            entry.context.ignored_options.append(f"Option {quote(entry.key.lower())} has no effect: {reason}")
+        return {}
+
+    return convert_and_warn
+
+
+def parse_feature_flags(entry: Entry) -> FeatureFlags:
+    """Parse the `feature_flags` block. As in nats-server, an unknown flag is not an error."""
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"error parsing feature flags: unsupported type {go_type(entry.value.data)}")
+    flags = {}
+    for name, value in entry.value.data.items():
+        if not isinstance(value.data, bool):
+            text = f"error parsing feature flag {quote(name)}: expected bool, got {go_type(value.data)}"
+            raise Entry(name, value, entry.context).error(text)
+        if name in FeatureFlags.__struct_fields__:
+            flags[name] = value.data
+        else:
+            reason = "it selects a Raft encoding of nats-server" if name in _RAFT_FLAGS else "it is unknown"
+            entry.context.ignored_options.append(f"Feature flag {quote(name)} has no effect: {reason}")
+    return FeatureFlags(**flags)
 
 
 class Unsupported(NamedTuple):

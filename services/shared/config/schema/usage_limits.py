@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.usage_limits import UserUsage
+from services.shared.config.options.authorization import UserUsage
 from services.shared.config.schema.rules import Entry, format_value, read_block, table
 from services.shared.identity.permissions import UNLIMITED
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.schema.listener import authorization, listen, listen_host
 from services.shared.config.schema.rules import (
     Entry,

@@ -17,10 +17,8 @@ from services.jetstream_node.cluster.info import (
 )
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, Placement, StreamConfig, count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.replica_counts import count_consumer_replicas
-from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.shared.engine.operations import RaftStatus
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.wire.go_json.decoding import from_json

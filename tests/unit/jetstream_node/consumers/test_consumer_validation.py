@@ -10,10 +10,8 @@ import pytest
 from services.jetstream_node.consumers.sourcing import adapt_config
 from services.jetstream_node.consumers.validation import normalize_config, validate_update
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.config import encode_config
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.go_json.decoding import from_json

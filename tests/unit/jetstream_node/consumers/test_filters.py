@@ -6,8 +6,8 @@ from itertools import combinations_with_replacement, permutations, product
 
 import pytest
 
-from services.jetstream_node.consumers.filter_tree import FilterTree
 from services.jetstream_node.consumers.filters import has_redundant_filter
+from services.jetstream_node.consumers.index import FilterTree
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 
 SOURCING = ConsumerConfig(direct=True, sourcing=True)

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.meta.placement import Candidate, select_peers
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.go_json.decoding import from_json
 
 

@@ -14,7 +14,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import ACK_GRACE_S, REQUESTS_TIMEOUT_S, LeaderTransfers
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import StreamConfig
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.engine.operations import CompleteTransfer
 from services.shared.telemetry.log import Logger

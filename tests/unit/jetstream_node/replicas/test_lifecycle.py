@@ -11,8 +11,8 @@ import trio.testing
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.engine.messages import Subscription

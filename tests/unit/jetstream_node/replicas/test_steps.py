@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import StreamConfig
 
 ASSIGNMENT = StreamAssignment(
     account="A", group=1, config=StreamConfig(name="S"), created="t", peers=(1, 2, 3), version=5

@@ -14,9 +14,8 @@ from services.jetstream_node.rpc.messages import (
     decode_peer_call,
     decode_responses,
 )
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import JsonObject
 from tests.kit.json_values import as_json

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 import pytest
 from msgspec import field
 
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.go_json.decoding import from_json

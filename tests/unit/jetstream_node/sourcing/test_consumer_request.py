@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.consumer_request import build_consumer_request
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle

@@ -8,7 +8,7 @@ from itertools import combinations, product
 import pytest
 
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
+from services.jetstream_node.streams.subject_index import find_first_pair, find_overlaps
 from services.shared.subjects.tokens import covers, overlap
 
 

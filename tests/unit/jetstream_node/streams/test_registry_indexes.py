@@ -8,9 +8,9 @@ import random
 import pytest
 
 from services.jetstream_node.meta import entries
-from services.jetstream_node.meta.node_loads import NodeLoads
+from services.jetstream_node.meta.placement import NodeLoads
 from services.jetstream_node.meta.state_machine import MetaStateMachine
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
+from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.subject_index import SubjectIndex
 from services.shared.subjects.tokens import overlap

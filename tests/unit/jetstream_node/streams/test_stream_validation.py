@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.schema.config import encode_config
+from services.jetstream_node.schema.config import StreamConfig, encode_config
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.validation import check_subject_overlap, normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.go_json.decoding import from_json

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions
 from services.shared.engine.messages import Subscription

@@ -8,8 +8,8 @@ import pytest
 
 from services.monitor.system.client import ServerRef, ServerReply
 from services.monitor.web.endpoints import clean_path, normalize_base_path
-from services.monitor.web.index_page import render_index_page
 from services.monitor.web.responses import PageFormat, render_replies, render_reply
+from services.monitor.web.site import render_index_page
 from tests.kit.monitoring import make_reply
 
 A, B, SAME_NAME_AS_A = ServerRef("NA", "a"), ServerRef("NB", "b"), ServerRef("NC", "a")

@@ -19,9 +19,9 @@ from services.router.auth.directory import AuthDirectory, ConnectionType, Listen
 from services.router.auth.result import Authorized, AuthResult, CheckPassword, Rejected
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.identity import nkeys
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.distinguished_names import parse_name

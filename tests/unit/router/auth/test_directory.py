@@ -10,9 +10,9 @@ from services.router.auth.directory import AuthDirectory, ConnectionType, Listen
 from services.router.auth.errors import AuthConfigError
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 
 SECOND_NS = 1_000_000_000
 NKEY = "UAB2CB576PHBBPQ5ODORRZ2LYCMWPZGWGCN2KDK7DXOIMZASKUY3RLKK"

@@ -13,8 +13,8 @@ from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePerm
 from services.router.auth.result import Authorized, CheckPassword
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, ProxiesOptions, UserOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.wire.close_reasons import CloseReason
 

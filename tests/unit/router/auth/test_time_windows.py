@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from services.router.auth.time_windows import SECOND_NS, window_end_ns
+from services.router.auth.jwt_validation import SECOND_NS, window_end_ns
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.user_limits import TimeRange, UserLimits, parse_user_limits
 

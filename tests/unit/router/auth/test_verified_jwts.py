@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.router.auth.verified_jwts import VerifiedJwts
+from services.router.auth.jwt_validation import VerifiedJwts
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import verify_jwt
 from tests.kit.call_counts import count_calls

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import ConnectionType, ListenerKind
-from services.router.connections.client_info import encode_client_info
+from services.router.connections.client_details import encode_client_info
 from services.router.connections.metadata import PendingClient
 
 

@@ -13,7 +13,7 @@ from services.router.leafnodes.credentials import (
     parse_credentials,
 )
 from services.router.leafnodes.protocol import ConnectCredentials
-from services.shared.config.urls.leafnodes import parse_leaf_url
+from services.shared.config.urls import parse_leaf_url
 from services.shared.identity.nkeys import KeyKind, generate, public_key, verify
 
 SEED = generate(KeyKind.USER, entropy=bytes(range(32)))

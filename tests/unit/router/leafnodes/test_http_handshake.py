@@ -15,7 +15,7 @@ from services.router.leafnodes.http_handshake import (
     validate_upgrade,
 )
 from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeMachine, upgrade_rules
-from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.options.listeners import WebsocketOptions
 
 # The example of RFC 6455, section 1.3.
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from services.router.server import Router
 from services.router.startup import ENTROPY_BYTES, build_core
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.process.control import create_logger
 from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity, RolePlan
 from tests.kit.certificates import CertificateAuthority

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.system.reload_requests import WAITING_MAX, ReloadRequests
+from services.router.system.requests import WAITING_MAX, ReloadRequests
 from services.shared.system.requests import EndpointError, Requester
 
 

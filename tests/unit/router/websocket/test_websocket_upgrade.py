@@ -19,7 +19,7 @@ from services.router.websocket.upgrade import (
     accept_value,
     upgrade_rules,
 )
-from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.options.listeners import WebsocketOptions
 
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="
 FIELDS = {

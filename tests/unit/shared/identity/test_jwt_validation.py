@@ -8,7 +8,7 @@ import jwt as pyjwt
 import pytest
 
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_issuing import issue_jwt
+from services.shared.identity.jwt_signatures import issue_jwt
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
 from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
 from services.shared.identity.user_limits import TimeRange, UserLimits, has_user_limits, parse_user_limits

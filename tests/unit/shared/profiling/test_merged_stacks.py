@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from services.shared.profiling.memory import memory_samples
 from services.shared.profiling.merged_stacks import format_threads, merge_samples
+from services.shared.profiling.profiler import memory_samples
 
 LOCATIONS = [
     [("sha256", "", 0)],

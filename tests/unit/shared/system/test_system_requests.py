@@ -14,9 +14,16 @@ from services.router.monitoring.connection_endpoints import CidOptions
 from services.router.monitoring.pages.connz import ConnzOptions
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
-from services.shared.system.encoding import encode_response
 from services.shared.system.request_options import RequestOptions
-from services.shared.system.requests import ANONYMOUS, DONE, Endpoint, EndpointError, Requester, SystemServices
+from services.shared.system.requests import (
+    ANONYMOUS,
+    DONE,
+    Endpoint,
+    EndpointError,
+    Requester,
+    SystemServices,
+    encode_response,
+)
 from services.shared.system.server_info import server_info
 
 

@@ -3,9 +3,9 @@
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
 from services.shared.config.options.cluster import ClusterOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.release import PRODUCT_VERSION
 from services.supervisor.log.banner import has_plaintext_passwords, monitor_lines, ready_lines, startup_lines

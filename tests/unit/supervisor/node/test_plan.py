@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import ConsoleOptions, FleetOptions, Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.supervisor.node.plan import ListenerSpec, PlanError, options_for_up, plan_node
 from services.supervisor.node.roles import ROLES
 

@@ -3,8 +3,8 @@
 import subprocess
 import sys
 
+from services.supervisor.app import list_shared_modules
 from services.supervisor.node.roles import ROLES
-from services.supervisor.process.preload import list_shared_modules
 
 BY_NAME = {role.name: role for role in ROLES}
 
@@ -21,7 +21,7 @@ def test_preloading_starts_no_thread_and_loads_no_engine():
     program = (
         "import os, sys\n"
         "from services.supervisor.node.roles import ROLES\n"
-        "from services.supervisor.process.preload import list_shared_modules, preload\n"
+        "from services.supervisor.app import list_shared_modules, preload\n"
         "preload(list_shared_modules(ROLES))\n"
         "print(len(os.listdir('/proc/self/task')), 'trio' in sys.modules, 'services.shared.engine' in sys.modules)"
     )

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from services.jetstream_node.api.meta_leader.assignments import Move
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import ABANDON_FORMAT

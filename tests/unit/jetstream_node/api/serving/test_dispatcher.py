@@ -15,10 +15,9 @@ import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
-from services.jetstream_node.lifecycle import JetStreamNode
+from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
 from services.jetstream_node.resources import open_resources
-from services.jetstream_node.role_exit import RoleExit
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.staging import is_engine_config

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from services.jetstream_node.api.serving.api_call import ApiCall
-from services.jetstream_node.api.serving.dispatcher import ApiDispatcher
+from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher
 from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS
 from services.jetstream_node.api.serving.locks import WHOLE_STREAM, LockScopes
 from services.jetstream_node.streams.registry import Account

@@ -11,9 +11,8 @@ from services.router.monitoring.pages.leafz import Leafz
 from services.router.monitoring.pages.process import DisabledJsz
 from services.router.monitoring.pages.routez import Routez
 from services.router.monitoring.pages.subsz import subsz, sum_stats
-from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.accounts import AccountOptions, MappingDestination, SubjectMapping
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
 from services.shared.engine.views import AccountView, SublistStats, SubscriptionView, Traffic
 from services.shared.system.healthz import HealthzOptions, build_healthz, check_listeners, check_options
 from services.shared.wire.times import rfc3339

@@ -22,7 +22,7 @@ from services.router.monitoring.pages.connz import (
     unknown_account,
     validate_options,
 )
-from services.router.monitoring.pages.subscriptions import render_subscriptions
+from services.router.monitoring.pages.subsz import render_subscriptions
 from services.shared.engine.events import FinalStats
 from services.shared.engine.handover import AcceptInfo
 from services.shared.engine.views import ConnectionView, SubscriptionView, Traffic

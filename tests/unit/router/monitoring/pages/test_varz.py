@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from services.router.monitoring.pages.listeners import ActiveConfig
 from services.router.monitoring.pages.varz import ResourceUsage, statsz, varz
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.engine.views import CountsByKind, Totals, Traffic
 from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from tests.kit.json_shape import differences

@@ -8,8 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from services.shared.cluster.advertised import AdvertisedCluster
-from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, SendLine
-from services.shared.cluster.routes.mesh import Mesh
+from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, SendLine
 from services.shared.cluster.routes.pool import FIRST_SLOT, PoolConfig, RouteKey
 from services.shared.cluster.routes.protocol import parse_info
 from services.shared.wire.close_reasons import CloseReason

@@ -6,13 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from services.shared.cluster.compression import needs_reconnect
-from services.shared.cluster.links.backoff import retry_after_s
-from services.shared.cluster.routes.actions import Drop
+from services.shared.cluster.links.dial import retry_after_s
+from services.shared.cluster.routes.mesh import Drop
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.protocol import parse_connect
 from services.shared.cluster.routes.reload import diff_routes
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
 from services.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.cluster.routes.factories import peer
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.jwt.limit_tags import tagged_user_usage, with_tagged_limits
+from services.shared.config.jwt.account_claims import tagged_user_usage, with_tagged_limits
 from services.shared.config.options.accounts import AccountLimits
-from services.shared.config.options.usage_limits import Rates, UserUsage
+from services.shared.config.options.authorization import Rates, UserUsage
 from services.shared.identity.errors import ClaimsError
 
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from services.shared.config.errors import ValidationError
-from services.shared.config.options.accounts import AccountJetStream, AccountOptions
+from services.shared.config.options.accounts import AccountJetStream, AccountOptions, MappingDestination, SubjectMapping
 from services.shared.config.options.imports_exports import ServiceImport, StreamImport, ValidityPeriod
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
 from services.shared.config.validation import validate_options
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, operator_config, operator_jwt, resolver_preload_config

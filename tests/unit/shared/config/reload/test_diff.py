@@ -7,12 +7,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.cluster import ClusterOptions, CompressionOptions
+from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import FleetOptions, Options
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.options.tls import TlsFile, TlsOptions
-from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
 from tests.kit.config_files import options
 

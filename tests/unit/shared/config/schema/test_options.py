@@ -8,8 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from services.shared.config.errors import InvalidOptionsError
-from services.shared.config.options.accounts import AccountLimits, AccountOptions
-from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+from services.shared.config.options.accounts import AccountLimits, AccountOptions, MappingDestination, SubjectMapping
 from services.shared.config.options.node import FleetOptions, LogOptions, Options
 from services.shared.config.options.tls import TlsCertificate
 from services.shared.config.units import SECOND

@@ -6,20 +6,40 @@ I/O errors here are logged as `[ERR]` and are not fatal. Only a failure to write
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from posixpath import normpath
 from urllib.parse import quote
 
 import msgspec
 
 from services.shared.config.options.node import Options
+from services.shared.config.urls import join_host_port
 from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey
 from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, RunDir
 from services.shared.process.role_plan import MONITORING_LISTENER
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.startup import write_pid_file
 from services.supervisor.node.state import Node
-from services.supervisor.status.ports_file import build_listener_urls, encode_ports_file, ports_file_name
+
+WILDCARD_HOSTS = frozenset({"", "0.0.0.0", "::"})
+
+
+def ports_file_name(*, program: str, pid: int) -> str:
+    """Return `<program>_<pid>.ports`."""
+    return f"{program}_{pid}.ports"
+
+
+def build_listener_urls(*, scheme: str, bound_host: str, port: int, local_hosts: Sequence[str]) -> list[str]:
+    """Return a listener's URLs. A wildcard host expands to every local address."""
+    hosts = local_hosts if bound_host in WILDCARD_HOSTS else [bound_host]
+    return [f"{scheme}://{join_host_port(host, port)}" for host in hosts]
+
+
+def encode_ports_file(entries: Mapping[str, Sequence[str]]) -> str:
+    """Encode the entries as compact JSON, preserving their order."""
+    import json  # lazy: only needed with `ports_file_dir`
+
+    return json.dumps({name: list(addresses) for name, addresses in entries.items()}, separators=(",", ":"))
 
 
 def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:

@@ -1,1 +1,0 @@
-"""Parsing of listen addresses and of route and leafnode URLs."""

@@ -1,1 +1,0 @@
-"""Files and notifications that report the node's status."""
