@@ -51,8 +51,7 @@ from services.shared.process.control import (
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import JETSTREAM_ROLE, Identity, RolePlan
-from services.shared.process.stall_detector import StallDetector
-from services.shared.process.step_reports import StepCount
+from services.shared.process.stall_detector import StallDetector, StepCount
 from services.shared.system.server_info import server_info
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP

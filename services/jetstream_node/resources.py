@@ -10,17 +10,18 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.jetstream_node.meta.meta_identity import new_meta_id
+from services.jetstream_node.meta.bootstrap import new_meta_id
 from services.jetstream_node.storage.directory import (
     DIRECTORY,
     check_foreign_streams,
+    describe_limits,
     lock_store,
     lock_temporary_store,
+    read_mount,
     temporary_store_dir,
     usable_bytes,
 )
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
-from services.jetstream_node.storage.file_systems import describe_limits, read_mount
 from services.jetstream_node.storage.key_files import read_keys
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import MANIFEST, NodeFile

@@ -57,7 +57,7 @@ from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.rpc.server import RpcServer
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.key_rotation import KeyRotation
+from services.jetstream_node.storage.key_files import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.capacity import Capacity

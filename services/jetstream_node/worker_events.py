@@ -13,7 +13,7 @@ from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import LeaderTransfers
-from services.jetstream_node.storage.key_rotation import KeyRotation
+from services.jetstream_node.storage.key_files import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.shared.engine.operations import META
 from services.shared.engine.stream_events import Incident, RoleName

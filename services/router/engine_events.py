@@ -10,7 +10,7 @@ from typing import Final, Protocol, TypeAlias
 import trio
 
 from services.router.auth.callout.subjects import is_callout_message
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import (
     client_from_accept,
     decode_metadata,
@@ -42,7 +42,7 @@ from services.shared.engine.events import (
     TraceReported,
     UnknownAccountUsed,
 )
-from services.shared.role_link.handover import is_link
+from services.shared.role_link.info import is_link
 from services.shared.system.events import EventClient
 from services.shared.system.reports import DepartedLeafnode
 from services.shared.telemetry.boundary import report_internal_error

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.roster import NODES_MAX, Roster
-from services.jetstream_node.meta import meta_identity
+from services.jetstream_node.meta import bootstrap
 from services.jetstream_node.meta.announcement import Announcement, decode_announcement
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.transport.interest import InterestWatches
@@ -211,7 +211,7 @@ class Membership:
         rivals = [
             node for node in self.domain_nodes() if node.cluster == self.local.cluster and node.home != self.local.home
         ]
-        conflict = meta_identity.describe_conflict([*self.online_nodes(), *rivals])
+        conflict = bootstrap.describe_conflict([*self.online_nodes(), *rivals])
         if conflict == self._conflict:
             return False
         self._conflict = conflict

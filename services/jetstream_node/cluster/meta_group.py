@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.supercluster import MIN_FULL_CLUSTER, Supercluster
-from services.jetstream_node.meta import entries, home, meta_identity
+from services.jetstream_node.meta import bootstrap, entries, home
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
 from services.jetstream_node.schema.errors import ApiError
@@ -170,14 +170,14 @@ class MetaGroup:
         if not file.has_data and (self._meta.machine.has_held_streams or self._worker.groups):
             file.has_data = True
             self._save(file.vote)  # if that fails, the next start derives the flag again
-        if file.meta_id == meta_identity.UNKNOWN:
+        if file.meta_id == bootstrap.UNKNOWN:
             has_bootstrapped = self._is_member and not file.vote.group_exists and len(self._meta.machine.nodes) <= 1
             # Without a replica of the meta group, nothing shows that the streams on disk belong to the adopted one.
             file.is_unverified |= bool(self._worker.groups) and not self._worker.has_meta_group
             self._adopt(
-                meta_identity.new_meta_id(os.urandom)
+                bootstrap.new_meta_id(os.urandom)
                 if has_bootstrapped
-                else meta_identity.choose_meta_id(self._nodes.online_nodes())
+                else bootstrap.choose_meta_id(self._nodes.online_nodes())
             )
 
     def _set_alone(self, is_alone: bool) -> None:
@@ -198,11 +198,9 @@ class MetaGroup:
     async def _resolve_conflict(self, listener: MetaGroupListener) -> None:
         if self._has_diverged:
             await self._rejoin(listener, "the meta group has recovered without entries that this node holds")
-        elif meta_identity.must_yield(self._nodes.local, self._nodes.online_nodes()):
+        elif bootstrap.must_yield(self._nodes.local, self._nodes.online_nodes()):
             await self._rejoin(listener, "this node's meta group has never held a stream and yields to another one")
-        elif meta_identity.has_missed_removal(
-            self._nodes.local, self._nodes.online_nodes(), self._meta.machine.removed
-        ):
+        elif bootstrap.has_missed_removal(self._nodes.local, self._nodes.online_nodes(), self._meta.machine.removed):
             # Its streams may have resumed without it. The next process opens none until it has caught up.
             self._log.warn(
                 "Restarting JetStream to rejoin the meta group: this node was removed while it was unreachable"
@@ -241,7 +239,7 @@ class MetaGroup:
             replace(
                 self._nodes.local,
                 guest_of=file.guest_of,
-                meta_id=meta_identity.UNKNOWN,
+                meta_id=bootstrap.UNKNOWN,
                 is_member=False,
                 leader=0,
                 voted_for=0,
@@ -255,7 +253,7 @@ class MetaGroup:
             self._meta.abandon(reason)
             self._worker.operate(LeaveMeta())
         self._worker.stop()
-        file.meta_id = meta_identity.UNKNOWN
+        file.meta_id = bootstrap.UNKNOWN
         self._save(BootstrapVote(group_exists=True))  # if that fails, the next process decides again
         listener.restart()
         await trio.sleep_forever()
@@ -269,7 +267,7 @@ class MetaGroup:
         self._worker.operate(LeaveMeta())
         self._worker.stop()
         if not self._file.has_data:
-            self._file.meta_id = meta_identity.UNKNOWN
+            self._file.meta_id = bootstrap.UNKNOWN
             self._save(self._file.vote)
         listener.restart()
         await trio.sleep_forever()
@@ -287,7 +285,7 @@ class MetaGroup:
         peers = {
             node_id: PeerStatus(announcement.voted_for, announcement.is_member)
             for node_id, announcement in self._nodes.peers().items()
-            if meta_identity.are_compatible(announcement.meta_id, self._file.meta_id)
+            if bootstrap.are_compatible(announcement.meta_id, self._file.meta_id)
             and (announcement.is_member or not announcement.is_guest)
         }
         decision = decide(
@@ -353,7 +351,7 @@ class MetaGroup:
     def _needs_update(self, announcement: Announcement) -> bool:
         machine = self._meta.machine
         known = machine.nodes.get(announcement.node_id)
-        if not meta_identity.are_compatible(announcement.meta_id, self._file.meta_id):
+        if not bootstrap.are_compatible(announcement.meta_id, self._file.meta_id):
             return False
         if (
             known is not None
@@ -362,7 +360,7 @@ class MetaGroup:
         ):
             self._nodes.warn_once(announcement, f"has the name of a server in cluster {cluster!r}; not adding it")
             return False
-        may_be_foreign = announcement.is_member and announcement.meta_id <= meta_identity.LEGACY
+        may_be_foreign = announcement.is_member and announcement.meta_id <= bootstrap.LEGACY
         if known is None and may_be_foreign and announcement.node_id not in (self._leaders.local_id, *machine.removed):
             self._nodes.warn_once(announcement, "belongs to a different meta group with its own streams; not adding it")
             return False

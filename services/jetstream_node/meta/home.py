@@ -13,7 +13,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from services.jetstream_node.meta.announcement import Announcement
-from services.jetstream_node.meta.meta_identity import UNKNOWN
+from services.jetstream_node.meta.bootstrap import UNKNOWN
 from services.shared.role_link.info import RemoteCluster
 
 

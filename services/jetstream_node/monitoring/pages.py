@@ -20,8 +20,7 @@ from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz
 from services.shared.system.jetstream_status import JetStreamSummary, JszOptions, RaftzOptions
-from services.shared.system.request_options import OptionsError, OptionsT, parse_request_options
-from services.shared.system.requests import Endpoint, EndpointError
+from services.shared.system.requests import Endpoint, EndpointError, OptionsError, OptionsT, parse_request_options
 from services.shared.wire.times import rfc3339
 
 _ACCOUNT_TOKEN: Final = 3

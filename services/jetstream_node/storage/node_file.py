@@ -14,9 +14,8 @@ import msgspec
 from msgspec import field
 
 from services.jetstream_node.meta.announcement import derive_node_id
-from services.jetstream_node.meta.bootstrap import BootstrapVote
+from services.jetstream_node.meta.bootstrap import LEGACY, UNKNOWN, BootstrapVote
 from services.jetstream_node.meta.entries import LEGACY_NODE_ID
-from services.jetstream_node.meta.meta_identity import LEGACY, UNKNOWN
 from services.jetstream_node.storage.directory import STREAMS
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy

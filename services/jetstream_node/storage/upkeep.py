@@ -6,7 +6,7 @@ import math
 import os
 from typing import Final
 
-from services.jetstream_node.storage.key_rotation import KeyRotation
+from services.jetstream_node.storage.key_files import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import MANIFEST, NodeFile
 from services.shared.telemetry.log import Logger

@@ -10,8 +10,7 @@ import trio
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.role_link.dialer import LinkDialer
-from services.shared.role_link.handover import FIRST_LINK_CID, link_handover
-from services.shared.role_link.info import JetStreamInfo, RouterInfo, info_line
+from services.shared.role_link.info import FIRST_LINK_CID, JetStreamInfo, RouterInfo, info_line, link_handover
 from services.shared.role_link.trio_dialer import dial_router
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import decode_json

@@ -2,14 +2,69 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from services.monitor.console import units
 from services.shared.client.errors import CommandError
+from services.shared.config.errors import ParseError
+from services.shared.config.units import HOUR, INT64_MAX, MILLISECOND, MINUTE, SECOND, parse_integer
 from services.shared.wire.go_json.fields import JsonObject
 
+_NUMBER: Final = r"([0-9]{1,20}(?:\.[0-9]{1,20})?)"
+_SIZE_TEXT: Final = re.compile(rf"{_NUMBER}\s*(?:b|bytes?|([kmgt](?:i|b|ib)?))?", re.IGNORECASE)
+_DURATION_PART: Final = re.compile(rf"{_NUMBER}\s*([a-z]+)\s*")
+_SIZE_UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
+_DURATION_UNITS: Final = {"d": 24 * HOUR, "h": HOUR, "m": MINUTE, "s": SECOND, "ms": MILLISECOND, "ns": 1}
+_DURATION_WORDS: Final = _DURATION_UNITS | {
+    word + plural: size
+    for word, size in (
+        *(("w", 168 * HOUR), ("week", 168 * HOUR), ("day", 24 * HOUR), ("hour", HOUR)),
+        *(("min", MINUTE), ("minute", MINUTE), ("sec", SECOND), ("second", SECOND)),
+    )
+    for plural in ("", "s")
+}
 Kind: TypeAlias = Literal["stream", "keys", "objects", "consumer"]
+
+
+def _check_range(value: Decimal | int, text: str) -> int:
+    if value > INT64_MAX or 0 < value < 1:
+        raise CommandError(f"{text!r} is out of range")
+    return int(value)
+
+
+def parse_size(text: str) -> int:
+    """As in a configuration file, GB and GiB are powers of 1024, and G is a power of 1000."""
+    if (found := _SIZE_TEXT.fullmatch(text)) is None:
+        raise CommandError(f"{text!r} is not a size such as 500 MiB or 1.5 GiB")
+    try:
+        return _check_range(Decimal(found[1]) * parse_integer(f"1{found[2] or ''}"), text)
+    except ParseError as error:
+        raise CommandError(str(error)) from None
+
+
+def parse_duration(text: str) -> int:
+    """Return nanoseconds."""
+    parts = _DURATION_PART.findall(text.lower())
+    is_valid = not _DURATION_PART.sub("", text.lower()) and all(unit in _DURATION_WORDS for _, unit in parts)
+    if text != "0" and not (parts and is_valid):
+        raise CommandError(f"{text!r} is not a duration such as 30s, 1h30m or 7d")
+    return _check_range(sum(Decimal(number) * _DURATION_WORDS[unit] for number, unit in parts), text)
+
+
+def parse_count(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,19}|[0-9]{1,3}([,_ ][0-9]{3}){1,6}", text):
+        raise CommandError(f"{text!r} is not a whole number")
+    return _check_range(int(re.sub("[,_ ]", "", text)), text)
+
+
+def format_size(value: int) -> str:
+    return next(f"{value // size} {unit}" for unit, size in _SIZE_UNITS.items() if value % size == 0)
+
+
+def format_exact_duration(value_ns: int) -> str:
+    return next(f"{value_ns // size}{unit}" for unit, size in _DURATION_UNITS.items() if value_ns % size == 0)
 
 
 class _Number(NamedTuple):
@@ -21,9 +76,9 @@ class _Number(NamedTuple):
     unlimited: int
 
 
-_COUNT: Final = _Number(units.parse_count, str, "", -1)
-_SIZE: Final = _Number(units.parse_size, units.format_size, "10 GiB", -1)
-_DURATION: Final = _Number(units.parse_duration, units.format_exact_duration, "30s, 12h or 7d", 0)
+_COUNT: Final = _Number(parse_count, str, "", -1)
+_SIZE: Final = _Number(parse_size, format_size, "10 GiB", -1)
+_DURATION: Final = _Number(parse_duration, format_exact_duration, "30s, 12h or 7d", 0)
 _DEFAULT_COUNT: Final = _COUNT._replace(unlimited=0)
 
 

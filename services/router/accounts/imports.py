@@ -9,7 +9,7 @@ from msgspec import Struct
 from services.shared.config.options.node import Options
 
 if TYPE_CHECKING:
-    from services.shared.config.export_index import AccountExports
+    from services.shared.config.import_validation import AccountExports
     from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.options.imports_exports import InactiveImport, ServiceLatency, ValidityPeriod
 
@@ -67,7 +67,7 @@ def imports_by_account(options: Options) -> dict[str, AccountImports]:
     ]
     if not importers:
         return {}
-    from services.shared.config.export_index import AccountExports  # Lazy import.
+    from services.shared.config.import_validation import AccountExports  # Lazy import.
 
     exports = AccountExports({account.name: account for account in options.accounts})
     return {account.name: _resolve_imports(account, exports) for account in importers}

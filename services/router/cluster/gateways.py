@@ -19,7 +19,7 @@ from services.shared.cluster.gateways.service import GatewayTls
 from services.shared.cluster.links.tls import LinkTls, build_mutual_tls
 from services.shared.cluster.reply_hashes import gateway_reply_prefix, reply_hash
 from services.shared.cluster.routes.engine_transport import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES
-from services.shared.config.options.gateway import GatewayOptions
+from services.shared.config.options.cluster import GatewayOptions
 from services.shared.config.options.node import Options
 from services.shared.config.urls import is_ip_address, parse_gateway_url
 from services.shared.engine.handover import Admission, RemoteServer, TimeoutOverrides
@@ -27,7 +27,7 @@ from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.engine.native import ForwardingEngine
-from services.shared.net.tls_checks import ChecksFor, no_checks
+from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.process.role_plan import GATEWAY_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 from services.shared.wire.close_reasons import CloseReason

@@ -20,7 +20,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
-from services.shared.net.tls_checks import ChecksFor
+from services.shared.net.tls import ChecksFor
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from msgspec.structs import replace
 
 from services.router.accounts.domains import domain_mappings
-from services.router.accounts.imports import imports_by_account
+from services.router.accounts.imports import NO_IMPORTS, ResolvedServiceImport, imports_by_account
 from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory
 from services.router.config.advertise import advertised_address, connect_urls, local_urls
 from services.router.config.tracing import traces_by_account
@@ -31,14 +31,35 @@ from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBS
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 if TYPE_CHECKING:
-    from services.shared.config.options.cluster import ClusterOptions
-    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.tls import TlsOptions
 
+RESPONSE_TIMEOUT_NS: Final = 120_000_000_000
+_CONSUMER_CALLS: Final = ("CREATE", "DURABLE", "NAMES", "LIST", "INFO", "DELETE", "PAUSE", "UNPIN", "LEADER", "PEER")
+_SUBJECTS: Final = ("$JS.API.INFO", "$JS.API.STREAM.>", *(f"$JS.API.CONSUMER.{call}.>" for call in _CONSUMER_CALLS))
+"""Pulls, consumer resets and direct gets are served in the client's own account."""
 _T = TypeVar("_T")
 JETSTREAM_API_LEVEL: Final = 5
 _GENERATED_NAME_CHARS: Final = 22
+
+
+def with_api_forwarding(config: RouterConfig, *, cluster: str) -> RouterConfig:
+    """Return `config` with the forwarding imports added to every non-system account.
+
+    nats-server subscribes to them only in the system account.
+    """
+    system = config.directory.system_account
+    if system is None:
+        return config
+    services = tuple(
+        ResolvedServiceImport(system, subject, subject, False, RESPONSE_TIMEOUT_NS, False) for subject in _SUBJECTS
+    )
+    imports = dict(config.imports)
+    for name in config.directory.accounts.keys() - {system}:
+        existing = imports.get(name, NO_IMPORTS)
+        imports[name] = replace(existing, services=existing.services + services, cluster=cluster)
+    return replace(config, imports=imports)
 
 
 def with_account_changes(

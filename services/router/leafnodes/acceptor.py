@@ -18,9 +18,8 @@ from msgspec.structs import replace
 from services.router.auth.directory import ListenerKind
 from services.router.connections.info import NONCE_ENTROPY_BYTES, encode_nonce
 from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.pending import TransportInfo
 from services.router.leafnodes.protocol import LINE_BYTES_MAX, parse_hub_info
-from services.router.leafnodes.registry import describe_tls
+from services.router.leafnodes.registry import TransportInfo, describe_tls
 from services.router.listeners.tls_handshake import HandshakeFailed, Plaintext, TlsListenerConfig, negotiate_tls
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
 from services.shared.cluster.routes.protocol import MalformedLineError

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.router.connections.client_details import UNKNOWN_ACCOUNT
-from services.router.leafnodes.pending import PendingLeaf
-from services.router.leafnodes.registry import LeafPeer
+from services.router.leafnodes.registry import LeafPeer, PendingLeaf
 from services.shared.system.events import EventClient
 
 LEAFNODE: Final = "Leafnode"

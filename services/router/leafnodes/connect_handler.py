@@ -22,7 +22,6 @@ from services.router.auth.result import Authorized, ConnectionLimits, Rejected
 from services.router.auth.usage_limits import has_usage_limits, rate_limits
 from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.outbound_handshake import LeafFailed
-from services.router.leafnodes.pending import PendingLeaf, TransportInfo
 from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions, check_leafnode, reject_leafnode
 from services.router.leafnodes.protocol import (
     HubInfo,
@@ -34,7 +33,7 @@ from services.router.leafnodes.protocol import (
     parse_leaf_connect,
     redact_leaf_connect,
 )
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry
+from services.router.leafnodes.registry import LeafPeer, LeafRegistry, PendingLeaf, TransportInfo
 from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import GLOBAL_ACCOUNT

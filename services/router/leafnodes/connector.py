@@ -34,7 +34,7 @@ from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls import LeafUrl, parse_leaf_url
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls_checks import ChecksFor
+from services.shared.net.tls import ChecksFor
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
 

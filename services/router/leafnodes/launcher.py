@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from services.router.lifecycle.core import RouterCore
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
-from services.shared.net.tls_checks import ChecksFor
+from services.shared.net.tls import ChecksFor
 from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 
 if TYPE_CHECKING:

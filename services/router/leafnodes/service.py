@@ -35,7 +35,7 @@ from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls import LeafUrl
 from services.shared.engine.native import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls_checks import ChecksFor, no_checks
+from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.system.events import EventClient
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger

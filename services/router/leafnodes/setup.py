@@ -19,8 +19,7 @@ from services.router.listeners.config import compile_leafnode_tls
 from services.shared.cluster.links.dial import ErrorReporting
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
-from services.shared.net.tls import build_tls_client
-from services.shared.net.tls_checks import ChecksFor, no_checks
+from services.shared.net.tls import ChecksFor, build_tls_client, no_checks
 from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 

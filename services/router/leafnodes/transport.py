@@ -22,8 +22,7 @@ from services.shared.engine.handover import WsOptions
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX
 from services.shared.engine.native import TlsError, WebsocketSession
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import ByteStream, build_tls_client, send_all
-from services.shared.net.tls_checks import HandshakeChecks
+from services.shared.net.tls import ByteStream, HandshakeChecks, build_tls_client, send_all
 
 if TYPE_CHECKING:
     from services.router.leafnodes.http_handshake import HttpExchange, HttpResponse

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.router.config.api_forwarding import with_api_forwarding
 from services.router.config.compiler import (
     initial_advertised_cluster,
+    with_api_forwarding,
 )
 from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import RouterConfig

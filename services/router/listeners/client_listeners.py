@@ -23,7 +23,7 @@ from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLim
 from services.shared.config.options.node import Options
 from services.shared.engine.native import ForwardingEngine
 from services.shared.net.listeners import start_listening
-from services.shared.net.tls_checks import ChecksFor, no_checks
+from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
-from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.history import ClosedConnection, ClosedRing
 from services.router.connections.info import encode_nonce
 from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials

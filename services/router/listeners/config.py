@@ -13,8 +13,7 @@ from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.router.websocket.upgrade import upgrade_rules
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.net.tls import build_tls_server
-from services.shared.net.tls_checks import ChecksFor, HandshakeChecks, no_checks
+from services.shared.net.tls import ChecksFor, HandshakeChecks, build_tls_server, no_checks
 
 
 def compile_listener_config(options: Options, listener: ListenerKind, checks: ChecksFor = no_checks) -> ListenerConfig:

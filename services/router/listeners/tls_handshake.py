@@ -19,8 +19,15 @@ from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_ste
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.shared.engine.native import TlsServer, TlsSession
 from services.shared.net.layered_stream import allowance_s
-from services.shared.net.tls import READ_BYTES, ByteStream, TlsHandshakeError, send_all, tls_handshake
-from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
+from services.shared.net.tls import (
+    NO_CHECKS,
+    READ_BYTES,
+    ByteStream,
+    HandshakeChecks,
+    TlsHandshakeError,
+    send_all,
+    tls_handshake,
+)
 from services.shared.telemetry.log import Level
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason

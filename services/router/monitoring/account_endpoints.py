@@ -15,13 +15,12 @@ from services.router.monitoring.pages.listeners import ActiveConfig
 from services.router.monitoring.pages.subsz import SubszOptions
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.accounts.registry import jetstream_limits_by_account
-from services.shared.config.export_index import AccountExports
+from services.shared.config.import_validation import AccountExports
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceLatency
 from services.shared.engine.views import AccountView, SubscriptionPage
 from services.shared.subjects.tokens import is_valid_literal_subject
-from services.shared.system.request_options import RequestOptions
-from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester
+from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 from services.shared.system.server_info import ServerBlock
 
 GLOBAL_ACCOUNT: Final = "$G"

@@ -18,8 +18,7 @@ from services.router.monitoring.sources import MonitoringSources
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.subjects.tokens import overlap
 from services.shared.system.reports import Rates
-from services.shared.system.request_options import RequestOptions
-from services.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester
+from services.shared.system.requests import DONE, Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.go_json.fields import Uint64
 from services.shared.wire.times import SECOND_NS

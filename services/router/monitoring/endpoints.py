@@ -36,8 +36,15 @@ from services.shared.process.node_usage import ProcessUsage, core_count, usable_
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.healthz import Healthz, HealthzOptions, build_healthz, check_listeners, check_options
 from services.shared.system.jetstream_status import JszOptions, RaftzOptions
-from services.shared.system.request_options import OptionsT, RequestOptions
-from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, SystemServices
+from services.shared.system.requests import (
+    Endpoint,
+    EndpointError,
+    EndpointTable,
+    OptionsT,
+    Requester,
+    RequestOptions,
+    SystemServices,
+)
 from services.shared.system.server_info import server_info
 from services.shared.wire.times import rfc3339
 

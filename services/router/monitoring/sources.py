@@ -8,16 +8,15 @@ from typing import TYPE_CHECKING
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.router.connections.closed_ring import ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.counts import ConnectionCounts
+from services.router.connections.history import ClosedRing, RecentFailures
 from services.router.connections.metadata import (
     ConnectionMetadata,
     client_from_accept,
     decode_metadata,
     pending_metadata,
 )
-from services.router.connections.recent_failures import RecentFailures
 from services.router.monitoring.pages.process import ProfilezOptions
 from services.router.monitoring.routers.merge import add_counters
 from services.shared.accounts.registry import AccountNumbers

@@ -18,8 +18,7 @@ from services.router.ocsp.settings import OcspSettings, StapleKey, StapleSetting
 from services.router.ocsp.stapler import Stapler
 from services.shared.config.options.tls import OcspCacheOptions, OcspPeerOptions, TlsOptions
 from services.shared.engine.native import TlsError, TlsServer, TlsSession
-from services.shared.net.tls import TlsHandshakeError
-from services.shared.net.tls_checks import LinkKind
+from services.shared.net.tls import LinkKind, TlsHandshakeError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.untrusted_json import InvalidJsonError
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from services.router.ocsp.checks import OcspChecks, OcspEvent
     from services.shared.config.options.tls import TlsOptions
     from services.shared.engine.native import TlsServer, TlsSession
-    from services.shared.net.tls_checks import HandshakeChecks, LinkKind
+    from services.shared.net.tls import HandshakeChecks, LinkKind
 
 
 class PublishAdvisory(Protocol):

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
-from services.shared.net.tls_checks import LinkKind
+from services.shared.net.tls import LinkKind
 from services.shared.net.tls_files import load_chain, load_roots
 
 _TLS_FEATURE_OID: Final = bytes.fromhex("06082b06010505070118")

@@ -21,7 +21,7 @@ from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE, RoleP
 from services.shared.role_link.console import CONSOLE_ROLE
 from services.shared.role_link.dialer import REDIAL_S, LinkDialer
 from services.shared.role_link.fd_passing import RENDEZVOUS, receive_links, sibling_rendezvous
-from services.shared.role_link.handover import FIRST_LINK_CID, link_handover
+from services.shared.role_link.info import FIRST_LINK_CID, link_handover
 from services.shared.role_link.trio_dialer import dial_router
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger

@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.connections.client_details import UNKNOWN_ACCOUNT, describe_client
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import decode_metadata
 from services.router.system.client import SystemClient
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.lifecycle.core import RouterCore
 from services.shared.system.causes import CLOSE_CAUSES, Cause

@@ -11,7 +11,7 @@ from services.router.system.harms import RouterHarms
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.events import Delivery
 from services.shared.process.role_plan import JETSTREAM_ROLE, RESOLVER_ROLE, ROUTER_ROLE, RolePlan
-from services.shared.process.step_reports import StepCount
+from services.shared.process.stall_detector import StepCount
 from services.shared.system.reports import LongSteps
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import INTERNAL_ERRORS, LONG_STEPS

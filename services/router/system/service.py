@@ -15,8 +15,7 @@ from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import enabled_cluster
-from services.router.connections.closed_ring import ClosedConnection, ClosedRing
-from services.router.connections.recent_failures import RecentFailures
+from services.router.connections.history import ClosedConnection, ClosedRing, RecentFailures
 from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event

@@ -15,8 +15,7 @@ from services.shared.config.errors import ConfigError, InvalidOptionsError, Null
 from services.shared.config.schema.merging import merge_blocks
 from services.shared.config.syntax.digest import config_digest
 from services.shared.config.syntax.includes import ReadFile, read_text
-from services.shared.config.syntax.parser import ConfigMap, ParseNotes, parse
-from services.shared.config.syntax.repeats import find_replacements, is_same_data
+from services.shared.config.syntax.parser import ConfigMap, ParseNotes, find_replacements, is_same_data, parse
 
 NOT_AS_JSON: Final = "json"
 CLIENT_TOKEN: Final = "fleet.client_token"

@@ -22,8 +22,7 @@ from services.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.cluster import ClusterOptions
-    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
 
@@ -303,7 +302,7 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
 
 
 def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
-    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.cluster import GatewayOptions
 
     if gateway == GatewayOptions():
         return

@@ -6,8 +6,8 @@ to the engine with its socket. The caller handles timeouts, closing and the orde
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine.certificates import CertificatePair
@@ -15,9 +15,44 @@ from services.shared.engine.native import NotTlsError, TlsClient, TlsError, TlsS
 from services.shared.net.handshake_batches import handshake_batches
 from services.shared.net.tls_files import load_pairs, load_roots
 
+if TYPE_CHECKING:
+    from services.shared.config.options.tls import TlsOptions
+    from services.shared.engine.native import TlsServer, TlsSession
+
+LinkKind: TypeAlias = Literal["Client", "Router", "Gateway", "Leafnode"]
+"""A kind of connection, as nats-server names it in logs and events."""
 UNPINNED_TEXT: Final = "a reload has removed the certificate from pinned_certs during the handshake"
 READ_BYTES: Final = 16_384
 """Large enough for a client's whole handshake flight."""
+
+
+class HandshakeChecks(Protocol):
+    """The steps for the connections of one `tls` block. Each raises TlsHandshakeError to reject the connection."""
+
+    async def before_accept(self, server: TlsServer) -> None:
+        """Give `server` current staples. This counts towards the TLS timeout."""
+
+    async def after_handshake(self, session: TlsSession, *, accepted_by: TlsServer | None) -> None:
+        """Check the peer's certificates, with a timeout of its own. `accepted_by` is None for an outbound session."""
+
+
+ChecksFor: TypeAlias = "Callable[[LinkKind, TlsOptions], HandshakeChecks]"
+
+
+class _NoChecks:
+    async def before_accept(self, server: TlsServer) -> None:
+        return
+
+    async def after_handshake(self, session: TlsSession, *, accepted_by: TlsServer | None) -> None:
+        return
+
+
+NO_CHECKS: Final[HandshakeChecks] = _NoChecks()
+
+
+def no_checks(kind: LinkKind, tls: TlsOptions) -> HandshakeChecks:
+    """The `ChecksFor` of a configuration that is only being validated."""
+    return NO_CHECKS
 
 
 def matches_pins(certificate_der: bytes | None, pins: Collection[str]) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct, field
 
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 
 
 class HealthzOptions(RequestOptions, frozen=True, kw_only=True):

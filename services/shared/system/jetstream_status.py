@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import ZERO_TIME
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 

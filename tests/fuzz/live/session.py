@@ -13,7 +13,7 @@ from typing import Final, Literal, TypeAlias
 from services.jetstream_node.api.serving import endpoint_table as calls
 from services.router.mqtt.records import State, SubscriptionList
 from services.shared.process.role_plan import JETSTREAM_ROLE
-from services.shared.role_link.handover import FIRST_LINK_CID
+from services.shared.role_link.info import FIRST_LINK_CID
 from services.shared.wire import internal_subjects
 from services.shared.wire.jetstream_errors import ErrorCode
 from tests.fuzz.live import mqtt_packets, samples

@@ -6,7 +6,7 @@ import importlib
 import re
 from functools import cache
 
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.go_json.fields import Uint64, list_fields
 from tests.kit.warm_starts import REPOSITORY
 

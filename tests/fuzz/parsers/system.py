@@ -32,7 +32,7 @@ from services.shared.engine.limits import engine_limits
 from services.shared.engine.mqtt import SessionStart
 from services.shared.engine.native import ForwardingEngine, MqttEngine
 from services.shared.system.known_servers import parse_sender
-from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
+from services.shared.system.requests import OptionsError, RequestOptions, parse_request_options
 from services.shared.system.server_info import ServerInfo
 from services.shared.wire.client_protocol import Message
 from services.shared.wire.json_text import encode_json

@@ -18,7 +18,7 @@ from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.source_cycles import has_cycle
 from services.jetstream_node.streams.source_validation import check_sources
 from services.jetstream_node.streams.subject_index import SubjectIndex
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.system.server_info import ServerInfo
 from tests.kit.growth import Meter, assert_linear
 

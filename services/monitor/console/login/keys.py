@@ -25,7 +25,7 @@ from services.monitor.console.login.requests import (
     check_key,
     check_name,
 )
-from services.monitor.console.units import parse_duration
+from services.monitor.console.settings import parse_duration
 from services.monitor.formatting import format_bytes
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError

@@ -10,8 +10,7 @@ from services.router.monitoring.explain.permission import PermissionQuery, evalu
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.engine.views import PublishOutcome
 from services.shared.subjects.tokens import is_valid_literal_subject, is_valid_subject
-from services.shared.system.request_options import RequestOptions
-from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester
+from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 
 GLOBAL_ACCOUNT = "$G"
 

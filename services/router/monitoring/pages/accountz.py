@@ -14,7 +14,7 @@ from services.shared.config.options.imports_exports import Export, Import, Servi
 from services.shared.engine.views import AccountView
 from services.shared.identity.jwt_validation import decode_unverified
 from services.shared.subjects.transform import local_filter
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import SECOND_NS, rfc3339
 
 

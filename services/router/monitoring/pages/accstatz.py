@@ -8,7 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.engine.views import AccountView
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.system.server_info import ServerBlock
 from services.shared.wire.times import rfc3339
 

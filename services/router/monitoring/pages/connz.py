@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from services.router.auth.directory import ConnectionType
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.monitoring.pages.certificates import CertificateInfo
 from services.router.monitoring.pages.subsz import (
@@ -25,8 +25,7 @@ from services.router.monitoring.pages.subsz import (
 from services.shared.engine.views import ConnectionView, RateView
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.system.reports import Rates
-from services.shared.system.request_options import RequestOptions
-from services.shared.system.requests import EndpointError
+from services.shared.system.requests import EndpointError, RequestOptions
 from services.shared.wire.go_json.fields import GoType, Uint64
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 

@@ -13,7 +13,7 @@ from services.router.monitoring.pages.connz import Clock, ConnectionInfo
 from services.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
 from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
 from services.shared.engine.views import ConnectionView, GatewayAccountView, InterestMode, SubscriptionView
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 INTEREST_ONLY_THRESHOLD: Final = 1000

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 from services.router.leafnodes.registry import LeafPeer
 from services.router.monitoring.pages.connz import RateLimitInfo, describe_rate_limit
 from services.shared.engine.views import ConnectionView
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration
 
 

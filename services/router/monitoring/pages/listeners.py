@@ -11,7 +11,7 @@ from services.router.auth.directory import AUTH_TIMEOUT_NS
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.cluster.gateways.remote_clusters import RemoteClusters
-from services.shared.config.options.gateway import RemoteGatewayOptions
+from services.shared.config.options.cluster import RemoteGatewayOptions
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions

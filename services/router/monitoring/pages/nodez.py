@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from services.router.connections.recent_failures import sum_login_failures
+from services.router.connections.history import sum_login_failures
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.node import Options
 from services.shared.config.tls_blocks import list_tls_blocks

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from services.shared.engine.views import Totals
 from services.shared.system.jetstream_status import NodeConfig, UsageStats
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.go_json.fields import Duration
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration

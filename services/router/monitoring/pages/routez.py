@@ -16,7 +16,7 @@ from services.shared.cluster.routes.local_server import permission_to_json
 from services.shared.cluster.routes.peer import Peer
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.identity.permissions import Permissions
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 

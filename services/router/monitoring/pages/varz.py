@@ -36,7 +36,7 @@ from services.shared.process.role_plan import (
     NATS_LISTENER,
 )
 from services.shared.system.jetstream_status import DiskWaitStats, JetStreamSummary
-from services.shared.system.request_options import RequestOptions
+from services.shared.system.requests import RequestOptions
 from services.shared.system.server_info import render_feature_flags
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 from services.shared.wire.json_text import json_number

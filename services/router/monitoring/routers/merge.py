@@ -15,7 +15,7 @@ from services.router.monitoring.pages import connz, subsz
 from services.shared.config.units import parse_duration_ns
 from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
 from services.shared.system.reports import Harm, LoginFailures
-from services.shared.system.request_options import OptionsError, parse_request_options
+from services.shared.system.requests import OptionsError, parse_request_options
 from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.untrusted_json import BULK_BYTES_MAX, parse_json

@@ -40,7 +40,7 @@ from services.shared.cluster.links.tls import LinkTls
 from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.protocol import MalformedLineError
-from services.shared.config.options.gateway import GatewayOptions
+from services.shared.config.options.cluster import GatewayOptions
 from services.shared.config.urls import RouteUrl, parse_gateway_url
 from services.shared.engine.layers import Layers
 from services.shared.identity.passwords import is_bcrypt

@@ -16,8 +16,14 @@ from services.shared.engine.native import TlsClient, TlsError, TlsServer, TlsSes
 from services.shared.identity.certificates import parse_certificate
 from services.shared.identity.errors import CertificateError
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import TlsHandshakeError, build_tls_client, build_tls_server, matches_pins
-from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
+from services.shared.net.tls import (
+    NO_CHECKS,
+    HandshakeChecks,
+    TlsHandshakeError,
+    build_tls_client,
+    build_tls_server,
+    matches_pins,
+)
 
 
 class LinkTlsError(LinkError):

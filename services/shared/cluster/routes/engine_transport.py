@@ -20,7 +20,7 @@ from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.rules import compile_permissions
-from services.shared.net.tls_checks import ChecksFor, no_checks
+from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.wire.close_reasons import CloseReason
 
 ROUTE_PAYLOAD_BYTES: Final = 64 << 20

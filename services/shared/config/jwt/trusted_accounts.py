@@ -12,8 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from services.shared.config.export_index import AccountExports
-from services.shared.config.import_validation import find_invalid_imports
+from services.shared.config.import_validation import AccountExports, find_invalid_imports
 from services.shared.config.jwt.import_export_rules import find_activation_problem, list_signing_keys
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
 from services.shared.config.options.imports_exports import Export, InactiveImport, ServiceImport, StreamImport

@@ -1,4 +1,4 @@
-"""Cluster and route options, and the compression of connections between servers."""
+"""Options of routes and gateways, and the compression of connections between servers."""
 
 from __future__ import annotations
 
@@ -19,6 +19,44 @@ DIAL_TIMEOUT_NS: Final = 4 * SECOND
 """The time for a TCP connection to another server. It covers a satellite link, and two lost SYN packets elsewhere."""
 ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 """Upper limit on the route ping interval, regardless of configuration."""
+
+
+class RemoteGatewayOptions(Struct, frozen=True, kw_only=True):
+    """A remote cluster and its seed URLs."""
+
+    name: str = ""
+    urls: tuple[str, ...] = ()
+    tls: TlsOptions | None = None
+
+    __repr__ = repr_without("urls")
+
+
+class GatewayOptions(Struct, frozen=True, kw_only=True):
+    """The `gateway` block. `name` is the cluster name; an `auth_timeout_ns` of None selects the default.
+
+    `connect_backoff` doubles the reconnect delay. A write deadline of 0 inherits from the top level. `write_timeout`
+    controls whether a slow connection is closed (by default it is not).
+    """
+
+    name: str = ""
+    host: str = "0.0.0.0"
+    port: int = 0
+    advertise: str = ""
+    user: str = ""
+    password: str = ""
+    auth_timeout_ns: int | None = None
+    connect_retries: int = 0
+    connect_backoff: bool = False
+    ping_interval_ns: int = 0
+    ping_max: int = 0
+    """0 inherits from the top level, as it does for the interval."""
+    write_deadline_ns: int = 0
+    write_timeout: str = "default"
+    reject_unknown: bool = False
+    gateways: tuple[RemoteGatewayOptions, ...] = ()
+    tls: TlsOptions | None = None
+
+    __repr__ = repr_without("password")
 
 
 class CompressionOptions(Struct, frozen=True, kw_only=True):

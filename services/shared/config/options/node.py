@@ -16,8 +16,7 @@ from services.shared.telemetry.redaction import repr_without
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions, SubjectMapping
     from services.shared.config.options.authorization import ProxiesOptions
-    from services.shared.config.options.cluster import ClusterOptions
-    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions

@@ -15,8 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.config.options.authorization import UserOptions
-from services.shared.config.options.cluster import ClusterOptions
-from services.shared.config.options.gateway import GatewayOptions
+from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options

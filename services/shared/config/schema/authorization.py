@@ -1,4 +1,4 @@
-"""Schema of the `authorization` block, with its `auth_callout`, and of user lists.
+"""Schema of the `authorization` block with its `auth_callout`, of user lists, and of the trusted `proxies`.
 
 Usernames and nkeys must be unique across the whole file.
 """
@@ -11,7 +11,12 @@ from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError, Position
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
+from services.shared.config.options.authorization import (
+    AuthorizationOptions,
+    CalloutOptions,
+    ProxiesOptions,
+    UserOptions,
+)
 from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
     Entry,
@@ -37,6 +42,51 @@ from services.shared.wire.quote import quote
 CONNECTION_TYPES: Final = frozenset(
     ("STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS")
 )
+
+
+def parse_proxies(entry: Entry) -> ProxiesOptions:
+    """Parse the block, reporting each invalid key.
+
+    Any kind of public nkey is accepted. Entries without a key are rejected later by `validation`.
+    """
+    data = entry.value.data
+    if not isinstance(data, dict):
+        raise entry.error(f"expected proxies to be a map/struct, got {go_type(data)}")
+    return apply_fields(ProxiesOptions(), read_block(data, _PROXIES_RULES, entry.context))
+
+
+def _trusted(entry: Entry) -> tuple[str, ...]:
+    data = entry.value.data
+    if not isinstance(data, list):
+        raise entry.error(f"expected proxies' trusted field to be an array, got {go_type(data)}")
+    keys: list[str] = []
+    for element in data:
+        try:
+            keys.append(_key_of(element, entry.context))
+        except OptionError as error:
+            entry.context.diagnostics.add_error(error.message, at=error.at)
+    return tuple(keys)
+
+
+def _key_of(element: Value, context: SchemaContext) -> str:
+    if not isinstance(element.data, dict):
+        raise OptionError(
+            f"expected proxies' trusted entry to be a map/struct, got {go_type(element.data)}", at=element.at
+        )
+    return str(read_block(element.data, _ENTRY_RULES, context).get("key", ""))
+
+
+def _key(entry: Entry) -> str:
+    from services.shared.identity.nkeys import is_public
+
+    key = string(entry)
+    if not is_public(key):
+        raise entry.error(f"invalid proxy key {quote(key)}")
+    return key
+
+
+_ENTRY_RULES: Final = table(("key public_key", "key", _key))
+_PROXIES_RULES: Final = table(("trusted", "trusted", _trusted))
 
 
 def parse_auth_callout(entry: Entry) -> CalloutOptions:

@@ -6,7 +6,7 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.gateway import GatewayOptions, RemoteGatewayOptions
+from services.shared.config.options.cluster import GatewayOptions, RemoteGatewayOptions
 from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
     Entry,

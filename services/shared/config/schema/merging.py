@@ -12,8 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from services.shared.config.options.node import FleetOptions
-from services.shared.config.syntax.parser import ConfigMap, Value
-from services.shared.config.syntax.repeats import is_same_data
+from services.shared.config.syntax.parser import ConfigMap, Value, is_same_data
 from services.shared.wire.quote import quote
 
 # Accounts come first, because the other blocks refer to them.

@@ -13,8 +13,7 @@ from typing import Final, NamedTuple
 from services.shared.config.errors import Diagnostics, OptionError, Position
 from services.shared.config.nested_fields import Fields
 from services.shared.config.syntax.includes import ReadFile
-from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value
-from services.shared.config.syntax.repeats import describe_replacement, is_same_data
+from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value, describe_replacement, is_same_data
 from services.shared.config.units import (
     INT32_MAX,
     SECOND,

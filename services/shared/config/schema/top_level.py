@@ -38,8 +38,7 @@ from services.shared.wire.times import format_go_duration
 if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts
     from services.shared.config.options.accounts import AccountOptions, SubjectMapping
-    from services.shared.config.options.cluster import ClusterOptions
-    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
@@ -182,7 +181,7 @@ def _preloads(entry: Entry) -> tuple[AccountOptions, ...]:
 
 
 def _proxies(entry: Entry) -> ProxiesOptions:
-    from services.shared.config.schema.proxies import parse_proxies
+    from services.shared.config.schema.authorization import parse_proxies
 
     return parse_proxies(entry)
 
@@ -206,13 +205,13 @@ def _ocsp_cache(entry: Entry) -> OcspCacheOptions:
 
 
 def _websocket(entry: Entry) -> WebsocketOptions:
-    from services.shared.config.schema.websocket import parse_websocket
+    from services.shared.config.schema.listeners import parse_websocket
 
     return parse_websocket(entry)
 
 
 def _mqtt(entry: Entry) -> MqttOptions:
-    from services.shared.config.schema.mqtt import parse_mqtt
+    from services.shared.config.schema.listeners import parse_mqtt
 
     return parse_mqtt(entry)
 

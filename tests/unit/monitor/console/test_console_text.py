@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.monitor.console import units
+from services.monitor.console import settings
 from services.monitor.console.endpoints import render_shell
 from services.monitor.console.login.payloads import to_bytes, to_editable
 from services.monitor.console.pages.runbook import _read_entries, parse_entry
@@ -23,28 +23,33 @@ def test_edited_value_is_unchanged_by_a_text_field(value):
 @given(NUMBERS)
 def test_shown_setting_is_parsed_to_the_same_number(number):
     assert (
-        units.parse_size(units.format_size(number))
-        == units.parse_duration(units.format_exact_duration(number))
+        settings.parse_size(settings.format_size(number))
+        == settings.parse_duration(settings.format_exact_duration(number))
         == number
     )
 
 
 def test_units_are_read_as_people_type_them():
-    assert [units.parse_size(text) for text in ("1.5 GiB", "2mb", "3k", "7")] == [3 << 29, 2 << 20, 3000, 7]
-    assert [units.parse_duration(text) // 10**9 for text in ("1h30m", "2 days", "1w", "0")] == [5400, 172800, 604800, 0]
-    assert units.parse_count("1,000,000") == 10**6
+    assert [settings.parse_size(text) for text in ("1.5 GiB", "2mb", "3k", "7")] == [3 << 29, 2 << 20, 3000, 7]
+    assert [settings.parse_duration(text) // 10**9 for text in ("1h30m", "2 days", "1w", "0")] == [
+        5400,
+        172800,
+        604800,
+        0,
+    ]
+    assert settings.parse_count("1,000,000") == 10**6
 
 
 def test_durations_of_forms_differ_from_those_of_go():
-    assert [units.parse_duration(text) for text in ("1 Min 2 SECS ", "0.5ns0.5ns")] == [62 * 10**9, 1]
+    assert [settings.parse_duration(text) for text in ("1 Min 2 SECS ", "0.5ns0.5ns")] == [62 * 10**9, 1]
     for text in ("5us", ".5s", "5.s", "+5s", "0.5ns"):
         with pytest.raises(CommandError):
-            units.parse_duration(text)
+            settings.parse_duration(text)
 
 
 @pytest.mark.parametrize("text", ["-1", "1,5", "1e9", "ten", "5 x", "9" * 20, "1h30"])
 def test_ambiguous_or_invalid_number_is_refused(text):
-    for parse in (units.parse_size, units.parse_duration, units.parse_count):
+    for parse in (settings.parse_size, settings.parse_duration, settings.parse_count):
         with pytest.raises(CommandError):
             parse(text)
 

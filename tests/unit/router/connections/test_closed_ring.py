@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.router.connections.closed_ring import SUBSCRIPTIONS_MAX, ClosedConnection, ClosedRing
+from services.router.connections.history import SUBSCRIPTIONS_MAX, ClosedConnection, ClosedRing
 from services.shared.engine.events import FinalStats
 from services.shared.engine.views import SubscriptionView, Traffic
 from services.shared.wire.close_reasons import CloseReason

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents
 from services.shared.accounts.registry import AccountNumbers

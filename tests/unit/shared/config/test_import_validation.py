@@ -8,9 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.export_index import ExportIndex
 from services.shared.config.import_cycles import CHAIN_MAX, intersection
-from services.shared.config.import_validation import find_import_export_errors
+from services.shared.config.import_validation import ExportIndex, find_import_export_errors
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.subjects.tokens import matches, overlap

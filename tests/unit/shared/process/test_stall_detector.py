@@ -11,8 +11,14 @@ from msgspec.structs import replace
 
 from services.shared.engine.long_steps import LongStep
 from services.shared.process.control import ControlChannel, LogLine
-from services.shared.process.stall_detector import StallDetector
-from services.shared.process.step_reports import LOG_INTERVAL_NS, StepCount, StepLogLimit, count_step, describe_step
+from services.shared.process.stall_detector import (
+    LOG_INTERVAL_NS,
+    StallDetector,
+    StepCount,
+    StepLogLimit,
+    count_step,
+    describe_step,
+)
 from services.shared.telemetry.log import NOTHING, About, Logger
 from tests.kit.eventually import eventually
 

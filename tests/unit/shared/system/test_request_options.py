@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from services.router.monitoring.pages.connz import ConnzOptions
-from services.shared.system.request_options import OptionsError, RequestOptions, parse_request_options
+from services.shared.system.requests import OptionsError, RequestOptions, parse_request_options
 from services.shared.system.server_info import ServerInfo
 
 

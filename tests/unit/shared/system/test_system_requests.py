@@ -14,13 +14,13 @@ from services.router.monitoring.connection_endpoints import CidOptions
 from services.router.monitoring.pages.connz import ConnzOptions
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
-from services.shared.system.request_options import RequestOptions
 from services.shared.system.requests import (
     ANONYMOUS,
     DONE,
     Endpoint,
     EndpointError,
     Requester,
+    RequestOptions,
     SystemServices,
     encode_response,
 )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.history import ClosedConnection
 from services.router.connections.metadata import client_from_accept, decode_metadata, pending_metadata
 from services.router.monitoring.pages.connz import (
     Clock,

@@ -14,13 +14,11 @@ from services.shared.config.schema import (
     cluster,
     gateway,
     jetstream,
-    listener,
+    listeners,
     mappings,
-    mqtt,
     permissions,
     tls,
     top_level,
-    websocket,
 )
 from services.shared.config.schema.rules import Rule
 from services.shared.config.schema.unsupported import UNSUPPORTED
@@ -46,9 +44,9 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "jetstream": jetstream._RULES,
     "jetstream limits": jetstream._LIMIT_RULES,
     "account jetstream": jetstream._ACCOUNT_RULES,
-    "websocket": websocket._RULES,
-    "websocket authorization": listener._AUTHORIZATION_RULES,
-    "mqtt": mqtt._RULES,
+    "websocket": listeners._RULES,
+    "websocket authorization": listeners._AUTHORIZATION_RULES,
+    "mqtt": listeners._MQTT_RULES,
 }
 NATSFLEET_ONLY = {
     "top level": {"fleet"},
