@@ -1,5 +1,6 @@
 //! Wrappers for the system calls and locks that the threads use: epoll, eventfd, sockets, randomness and scheduling.
 
+use std::ffi::CString;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -10,7 +11,7 @@ use natsfleet_core::connections::LinkActivity;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{eventfd, poll, EventfdFlags, PollFd, PollFlags, Timespec};
-use rustix::io::Errno;
+use rustix::io::{retry_on_intr, Errno};
 use rustix::net::{self, RecvFlags, Shutdown, SocketFlags};
 use rustix::rand::{getrandom, GetRandomFlags};
 
@@ -280,17 +281,18 @@ pub fn accept(fd: RawFd) -> io::Result<(OwnedFd, SocketAddr)> {
 /// Returns cryptographically secure random bytes.
 pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    // `read_exact` retries after a signal and after a short read.
-    io::Read::read_exact(&mut GetRandom, &mut bytes)?;
+    fill_random(&mut bytes)?;
     Ok(bytes)
 }
 
-struct GetRandom;
-
-impl io::Read for GetRandom {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        Ok(getrandom(into, GetRandomFlags::empty())?)
+/// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone
+/// of a virtual machine.
+pub fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let count = retry_on_intr(|| getrandom(&mut *bytes, GetRandomFlags::empty()))?;
+        bytes = &mut bytes[count..];
     }
+    Ok(())
 }
 
 /// The time slice requested from the scheduler.
@@ -331,6 +333,11 @@ pub fn request_short_time_slice() {
 pub fn lower_thread_priority(steps: i32) {
     // If this fails, the priority stays as it is.
     _ = rustix::process::nice(steps);
+}
+
+/// Sets the name that `ps` shows for the calling thread. The kernel keeps the first 15 bytes.
+pub fn set_thread_name(name: &str) -> io::Result<()> {
+    Ok(rustix::thread::set_name(&CString::new(name)?)?)
 }
 
 /// Lets other threads read a thread's CPU time and scheduler state.

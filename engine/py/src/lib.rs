@@ -13,7 +13,6 @@ mod engine;
 mod interface;
 mod mqtt;
 mod offline;
-mod process;
 mod profile;
 mod rules;
 mod s2;
@@ -34,7 +33,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<api::AuditEncoder>()?;
     module.add_class::<engine::ForwardingEngine>()?;
     module.add_class::<mqtt::MqttEngine>()?;
-    module.add_class::<steps::Watchdog>()?;
     module.add_class::<streams::StreamWorker>()?;
     module.add_class::<offline::OfflineStore>()?;
     rules::register(module)?;
@@ -42,6 +40,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     websocket::register(module)?;
     s2::register(module)?;
     tls::register(module)?;
-    process::register(module)?;
+    steps::register(module)?;
     profile::register(module)
 }

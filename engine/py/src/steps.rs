@@ -41,3 +41,14 @@ impl Watchdog {
         self.watchdog.stop();
     }
 }
+
+/// Sets the name that `ps` shows for the calling thread (15 bytes at most).
+#[pyfunction]
+fn set_thread_name(name: &str) -> PyResult<()> {
+    Ok(natsfleet_driver::sys::set_thread_name(name)?)
+}
+
+pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<Watchdog>()?;
+    module.add_function(wrap_pyfunction!(set_thread_name, module)?)
+}

@@ -76,8 +76,7 @@ __all__ = [
     "is_reserved_subject",
     "join_entries",
     "profile_tick",
-    "set_parent_death_signal",
-    "set_process_name",
+    "set_thread_name",
     "spki_sha256",
     "split_consumer",
     "summarize_entries",
@@ -608,12 +607,6 @@ def join_entries(left: bytes, right: bytes) -> tuple[JoinSide, JoinSide]:
     """Joins two buffers by sequence until either one ends."""
 
 def drop_origin_identities(entries: bytes) -> bytes: ...
-def set_parent_death_signal(signal: int) -> None:
-    """Asks the kernel to send `signal` to this process when its parent dies."""
-
-def set_process_name(name: str) -> None:
-    """Sets the name that `ps` and `pgrep` show (15 bytes at most)."""
-
 def profile_tick() -> int:
     """Returns the tick of the main thread's samples since the last call, so that Python can attach its stack to them."""
 
@@ -627,6 +620,9 @@ def find_transform_error(source: bytes, destination: bytes) -> str | None:
 
 def find_wildcard_reference(token: bytes) -> int | None:
     """Returns the number in `$n` or `{{wildcard(n)}}`, or None for any other token."""
+
+def set_thread_name(name: str) -> None:
+    """Sets the name that `ps` shows for the calling thread (15 bytes at most)."""
 
 def spki_sha256(certificate_der: bytes) -> bytes | None:
     """Returns the SHA-256 of a certificate's SubjectPublicKeyInfo, or None if it cannot be parsed."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 import trio
 
 from services.shared.engine.long_steps import LongStep
-from services.shared.engine.native import Watchdog, set_process_name
+from services.shared.engine.native import Watchdog, set_thread_name
 from services.shared.process.control import ControlChannel
 from services.shared.process.step_reports import StepCount, StepLogLimit, count_step, describe_step
 from services.shared.telemetry.boundary import report_internal_error
@@ -68,7 +68,7 @@ class StallDetector:
 
     def _watch(self, watchdog: Watchdog, token: trio.lowlevel.TrioToken) -> None:
         """Run on a thread of its own, because the control plane may be the one that is stalled."""
-        set_process_name("nf-watchdog")  # This names only the calling thread.
+        set_thread_name("nf-watchdog")
         with suppress(trio.RunFinishedError):
             while steps := watchdog.wait():
                 for step in steps:

@@ -3,6 +3,8 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
+use rustix::net::{recv, RecvFlags};
+
 use crate::net::fairness::ReadBudget;
 use crate::transport::layers::{Disconnect, Layers};
 
@@ -94,10 +96,6 @@ impl Socket {
 
     /// Peeks one byte. Returns 0 at EOF and `WouldBlock` if no input is available.
     pub fn peek(&self) -> io::Result<usize> {
-        let mut probe = [0u8; 1];
-        // SAFETY: peeks at most one byte into an array of one.
-        let count =
-            unsafe { libc::recv(self.raw_fd(), probe.as_mut_ptr().cast(), 1, libc::MSG_PEEK | libc::MSG_DONTWAIT) };
-        usize::try_from(count).map_err(|_| io::Error::last_os_error())
+        Ok(recv(&self.fd, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT)?.0)
     }
 }

@@ -81,6 +81,7 @@ impl<T: Send + 'static> Pending<T> {
 /// Starts writing a range to the disk without waiting for it. Errors are left to the later fsync.
 pub(super) fn start_writeback(file: &File, range: Range<u64>) {
     if let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) {
+        // rustix lacks this call.
         // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
         unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
     }

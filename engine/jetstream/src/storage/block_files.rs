@@ -16,14 +16,14 @@ use natsfleet_streams::store::{
 
 use super::background::{Background, Pending};
 use super::disposal::drop_later;
-use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
+use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
 use super::file_cache::{FileCache, FileKey};
 use super::file_system::copy_up;
 use super::page_cache::{self, Loads};
 use super::wal_files::WAL_DIRECTORY;
-use natsfleet_driver::sys::lock;
+use natsfleet_driver::sys::{fill_random, lock};
 
 const DIRECTORY_MODE: u32 = 0o700;
 pub(super) const FILE_MODE: u32 = 0o600;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use natsfleet_streams::store::{has_valid_checksum, FileName, PageFile, StateHeader};
+use rustix::io::Errno;
 
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::file_system::is_layered;
@@ -176,7 +177,7 @@ impl StreamDirectory<'_> {
 fn read_start(file: &EncryptedFile, length: usize) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = vec![0; length];
     match file.read_exact(0, &mut bytes) {
-        Err(error) if error.raw_os_error().is_some_and(|code| code != libc::EIO) => Err(error),
+        Err(error) if Errno::from_io_error(&error).is_some_and(|code| code != Errno::IO) => Err(error),
         result => Ok(result.ok().map(|()| bytes)),
     }
 }

@@ -5,6 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use natsfleet_streams::store::{FileName, IndexCache};
+use rustix::io::Errno;
+use rustix::process::{getrlimit, Resource};
 
 use super::background::Background;
 use super::encryption::EncryptedFile;
@@ -41,12 +43,10 @@ pub(crate) struct FileCache {
 
 impl Default for FileCache {
     fn default() -> Self {
-        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-        // SAFETY: the call writes one `rlimit`, which lives until it returns.
-        unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) };
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self {
             files: BTreeMap::new(),
-            capacity: (limit.rlim_cur / LIMIT_DIVISOR).clamp(2, CAPACITY_MAX) as usize,
+            capacity: (limit / LIMIT_DIVISOR).clamp(2, CAPACITY_MAX) as usize,
             clock: 0,
             background: Arc::default(),
             indexes: IndexCache::new(INDEX_CACHE_BYTES),
@@ -104,8 +104,8 @@ impl FileCache {
             if self.files.len() >= self.capacity {
                 self.close_older_half();
             }
-            let content = open().or_else(|error| match error.raw_os_error() {
-                Some(libc::EMFILE | libc::ENFILE) => {
+            let content = open().or_else(|error| match Errno::from_io_error(&error) {
+                Some(Errno::MFILE | Errno::NFILE) => {
                     self.files.clear();
                     open()
                 }

@@ -21,6 +21,7 @@ use std::thread::JoinHandle;
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::formats::MANIFEST;
 use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
+use rustix::io::Errno;
 
 use super::block_files::{sync_directory, FILE_MODE};
 use super::checkpoint_files::{CheckpointNumbers, SeenFiles};
@@ -80,7 +81,7 @@ impl Manifest {
         let path = directory.join(FILE);
         let stored = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) if error.raw_os_error() == Some(libc::EIO) => Some(Vec::new()),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Some(Vec::new()),
             stored => Some(stored?),
         };
         let mut manifest = Self {

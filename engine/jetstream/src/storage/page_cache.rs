@@ -3,15 +3,17 @@
 //! Loading returns no data and no errors. The read that follows verifies, decrypts and reports as any other.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
+use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use natsfleet_streams::store::{FileName, LoadPriority};
+use rustix::fs::{fadvise, Advice};
+use rustix::io::{preadv2, ReadWriteFlags};
 
 use super::background::Background;
 
@@ -84,10 +86,7 @@ fn load(path: &Path, range: Range<u64>, has_header: bool) -> io::Result<()> {
     let end = range.end.min(file.metadata()?.len());
     for start in (range.start..end).step_by(STEP_BYTES as usize) {
         let bytes = STEP_BYTES.min(end - start);
-        // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
-        unsafe {
-            libc::posix_fadvise(file.as_raw_fd(), start as libc::off_t, bytes as libc::off_t, libc::POSIX_FADV_WILLNEED)
-        };
+        _ = fadvise(&file, start, NonZeroU64::new(bytes), Advice::WillNeed);
         // The advice does not wait, and the kernel may follow only part of it.
         for page in (start..start + bytes).step_by(16 * PAGE_BYTES as usize).chain([start + bytes - 1]) {
             file.read_at(&mut [0], page)?;
@@ -108,8 +107,5 @@ fn is_byte_cached(file: &File, position: u64) -> bool {
 
 /// Reads as much as the page cache has from `position` on, and returns the number of bytes.
 pub(super) fn read_cached(file: &File, position: u64, into: &mut [u8]) -> io::Result<usize> {
-    let target = libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() };
-    // SAFETY: the descriptor is open while `file` lives, and the call writes only to `into`.
-    let read = unsafe { libc::preadv2(file.as_raw_fd(), &target, 1, position as libc::off_t, libc::RWF_NOWAIT) };
-    usize::try_from(read).map_err(|_| io::Error::last_os_error())
+    Ok(preadv2(file, &mut [IoSliceMut::new(into)], position, ReadWriteFlags::NOWAIT)?)
 }

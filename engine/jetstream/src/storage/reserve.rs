@@ -41,6 +41,8 @@ impl DiskSize {
 pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<()> {
     let start = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
     let length = libc::off_t::try_from(range.end - range.start).map_err(io::Error::other)?;
+    // The C library emulates this call on file systems without `fallocate`, which rustix does not. The fault tests also
+    // intercept it with `LD_PRELOAD`, like `open`, `pwrite`, `fsync` and `sendmsg`.
     // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
     match unsafe { libc::posix_fallocate(file.as_raw_fd(), start, length) } {
         0 => Ok(()),

@@ -142,8 +142,7 @@ mod tests {
     use super::*;
 
     fn current_nice() -> i32 {
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
+        rustix::process::getpriority_process(None).unwrap()
     }
 
     #[test]

@@ -17,9 +17,10 @@ use std::io;
 use std::ops::Range;
 
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey, NONCE_LEN};
+use natsfleet_driver::sys::fill_random;
 use natsfleet_streams::formats;
 
-use super::keys::{fill_random, Cipher, Key};
+use super::keys::{Cipher, Key};
 
 const MAGIC: &[u8; 8] = formats::ENCRYPTED.bytes;
 const FIELDS_BYTES: usize = 32;

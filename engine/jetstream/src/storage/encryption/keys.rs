@@ -155,18 +155,3 @@ impl Keys {
         lock(&self.0).failures
     }
 }
-
-/// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone
-/// of a virtual machine.
-pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        // SAFETY: the pointer and the length are those of a writable slice.
-        let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-        match usize::try_from(filled).map_err(|_| io::Error::last_os_error()) {
-            Ok(count) => bytes = &mut bytes[count..],
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}

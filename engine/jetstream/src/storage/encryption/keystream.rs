@@ -19,8 +19,9 @@ use aes::Aes256;
 use chacha20::cipher::{self, KeyIvInit, StreamCipherSeek};
 use chacha20::ChaCha20;
 use ctr::Ctr64BE;
+use natsfleet_driver::sys::fill_random;
 
-use super::keys::{fill_random, Cipher, Key};
+use super::keys::{Cipher, Key};
 use super::read_full;
 
 pub(super) const HEADER_BYTES: u64 = 64;

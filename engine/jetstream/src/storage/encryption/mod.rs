@@ -16,6 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
+use natsfleet_driver::sys::fill_random;
 use natsfleet_streams::formats;
 use natsfleet_streams::store::FileName;
 use natsfleet_streams::wal::PREAMBLE_BYTES;
@@ -23,7 +24,6 @@ use natsfleet_streams::wal::PREAMBLE_BYTES;
 use self::file_key::FileKey;
 pub(crate) use self::frames::Patch;
 use self::frames::{Coverage, Frames, PAGE_BYTES};
-pub(crate) use self::keys::fill_random;
 use self::keys::Cipher;
 pub use self::keys::{DataKey, Keys};
 use self::keystream::Keystream;

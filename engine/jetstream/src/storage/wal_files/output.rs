@@ -6,13 +6,14 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use natsfleet_streams::wal::{Part, PayloadFile};
+use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
+use rustix::io::Errno;
 
 use super::payloads;
 
@@ -105,9 +106,8 @@ pub(super) fn perform(operations: Vec<Operation>) -> Performed {
 fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     match file.write_all_at(bytes, position) {
         // Some file systems accept `O_DIRECT` when opening but not when writing, or need a larger alignment.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-            unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, 0) };
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+            _ = fcntl_setfl(file, OFlags::empty());
             file.write_all_at(bytes, position)
         }
         written => written,
@@ -134,7 +134,7 @@ impl SegmentOutput {
     /// Opens a segment that has no records yet.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(path);
-        let file = open(libc::O_DIRECT).or_else(|_| open(0))?;
+        let file = open(OFlags::DIRECT.bits() as i32).or_else(|_| open(0))?;
         Ok(Self { file: Arc::new(file), end: 0, tail: Vec::new() })
     }
 
@@ -144,8 +144,7 @@ impl SegmentOutput {
 
     /// Returns whether writes bypass the page cache.
     pub(super) fn is_direct(&self) -> bool {
-        // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-        unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_GETFL) }.max(0) & libc::O_DIRECT != 0
+        fcntl_getfl(&self.file).is_ok_and(|flags| flags.contains(OFlags::DIRECT))
     }
 
     /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
