@@ -4,6 +4,6 @@
 pub type Checked = Result<(), &'static str>;
 
 /// Fails with `rule` unless it `holds`.
-pub(crate) fn require(holds: bool, rule: &'static str) -> Checked {
+pub fn require(holds: bool, rule: &'static str) -> Checked {
     holds.then_some(()).ok_or(rule)
 }

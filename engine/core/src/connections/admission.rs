@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::connections::identity::RemoteServer;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::rates::RateLimit;
 use crate::subjects::permissions::Permissions;
@@ -28,6 +27,20 @@ pub struct NoAuthRule {
     pub metadata: Vec<u8>,
     /// Clients may use headers.
     pub headers: bool,
+}
+
+/// The server at the other end of a route, gateway or leafnode connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteServer {
+    /// Server name.
+    pub name: String,
+    /// It publishes trace events and honours `Nats-Trace-Only`.
+    pub traces: bool,
+    // The remaining fields are optional in Python.
+    /// It identifies the clients of JetStream API requests, and keeps them from doing so themselves.
+    pub identifies_requesters: bool,
+    /// For a leafnode, metadata in the format of a client's.
+    pub metadata: Box<[u8]>,
 }
 
 /// The remote server of a leafnode connection.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
-use crate::connections::gateway_state::GatewayState;
+use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
 use crate::connections::link_trace::LinkTrace;
 use crate::connections::unanswered::Unanswered;
@@ -263,6 +263,12 @@ impl Conn {
     #[inline]
     pub fn pending(&self) -> usize {
         self.out.pending() + self.in_flight
+    }
+
+    /// Returns true while the I/O driver must not write the connection's output.
+    #[inline]
+    pub fn withholds_output(&self) -> bool {
+        self.gateway.as_ref().is_some_and(|gateway| gateway.phase == GatewayPhase::Buffering) && self.closing.is_none()
     }
 }
 

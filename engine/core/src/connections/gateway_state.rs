@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::accounts::Accounts;
-use crate::connections::{Conn, Connections};
+use crate::connections::Connections;
 use crate::monitoring::InterestMode;
 use crate::protocol::ConnKind;
 use crate::subjects::subject;
@@ -111,14 +111,6 @@ impl GatewayState {
         let interest = self.account_mut(account_id);
         let fits = interest.no_interest.len() < NO_INTEREST_MAX && subject.len() <= NAME_BYTES_MAX;
         fits && interest.no_interest.insert(subject.into())
-    }
-}
-
-impl Conn {
-    /// Returns true while the I/O driver must not write the connection's output.
-    #[inline]
-    pub fn withholds_output(&self) -> bool {
-        self.gateway.as_ref().is_some_and(|gateway| gateway.phase == GatewayPhase::Buffering) && self.closing.is_none()
     }
 }
 

@@ -20,20 +20,6 @@ const CLIENT_FIELDS: [(&str, &str); 9] = [
     ("mqtt_client", "client_id"),
 ];
 
-/// The server at the other end of a route, gateway or leafnode connection.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RemoteServer {
-    /// Server name.
-    pub name: String,
-    /// It publishes trace events and honours `Nats-Trace-Only`.
-    pub traces: bool,
-    // The remaining fields are optional in Python.
-    /// It identifies the clients of JetStream API requests, and keeps them from doing so themselves.
-    pub identifies_requesters: bool,
-    /// For a leafnode, metadata in the format of a client's.
-    pub metadata: Box<[u8]>,
-}
-
 impl Conn {
     fn parsed_metadata(&self) -> Map<String, Value> {
         let json = self.admission.remote.as_ref().map_or(&self.admission.metadata, |remote| &remote.metadata);

@@ -32,12 +32,13 @@ use crate::protocol::server::Dialect;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::settings::Settings;
 
-pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides};
+pub use admission::{
+    Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RemoteServer, RouteAccounts, TimeoutOverrides,
+};
 pub(crate) use blocked::{blocked_bytes, is_blocked, BlockedDelivery, BLOCKED_BYTES};
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::{GatewayPhase, GatewayState};
-pub use identity::RemoteServer;
 pub(crate) use output::{push_without_header, Output, LINK_PENDING_MAX, YIELD_BYTES};
 pub use permissions::is_reserved;
 pub(crate) use permissions::is_reserved_reply;

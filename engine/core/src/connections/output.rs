@@ -55,7 +55,7 @@ impl Output {
 
     #[inline]
     pub(crate) fn ensure_buffer(&mut self, out: &mut OutBuf) {
-        self.buffer_pool.ensure_buffer(out);
+        out.ensure_buffer(&mut self.buffer_pool);
     }
 
     /// Schedules a connection for the next flush.

@@ -7,8 +7,6 @@
 //! Integers are little-endian, and `length` counts the bytes after it. A record is copied once and needs no allocation
 //! of its own. The buffer is bounded; publishes that do not fit are rejected so that the publisher can be notified.
 
-use crate::role_link::trace::TRACED_PUBLISH;
-
 /// Size of the fixed record header.
 pub const HEADER_BYTES: usize = 20;
 
@@ -45,6 +43,8 @@ pub const PAUSE: u32 = 10;
 pub const API_READ: u32 = 13;
 /// The same, for a request that no other jetstream_node has received.
 pub const SOLE_API_READ: u32 = 12;
+/// A traced publish. Its payload ends with the [`TraceContext`](super::trace::TraceContext).
+pub const TRACED_PUBLISH: u32 = 15;
 
 /// An inbound message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,8 +2,6 @@
 
 use crate::role_link::stream_input::Record;
 
-/// The input record kind of a traced publish. Its payload ends with the [`TraceContext`].
-pub const TRACED_PUBLISH: u32 = 15;
 /// Stream output for this account is a report: its watch is the trace ID, and its payload a JSON array of steps.
 /// The top bit of an account is taken by the probe flag.
 pub const REPORT_ACCOUNT: u32 = u32::MAX >> 1;
@@ -22,12 +20,12 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Returns the payload of a [`TRACED_PUBLISH`] record.
+    /// Returns the payload of a `TRACED_PUBLISH` record.
     pub fn attach(self, payload: &[u8]) -> Vec<u8> {
         [payload, &self.id.to_le_bytes(), &[self.trace_only.into()]].concat()
     }
 
-    /// Splits a [`TRACED_PUBLISH`] record into its context and the message.
+    /// Splits a `TRACED_PUBLISH` record into its context and the message.
     pub fn detach(record: Record<'_>) -> Option<(Self, Record<'_>)> {
         let (payload, [id @ .., trace_only]) = record.payload.split_last_chunk::<9>()?;
         Some((

@@ -5,17 +5,29 @@
 //!
 //! The pool is bounded, and blocks that stay unused for one trim interval are freed.
 
-use crate::transport::outbuf::{OutBuf, Ranges, BLOCK_MAX};
-
 /// Limits on the number and size of pooled buffers.
 const BUFFERS_MAX: usize = 64;
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 const BUFFER_RANGES_MAX: usize = 16 << 10;
+/// The size of the largest backlog blocks, which are the only ones that are pooled.
+pub(crate) const BLOCK_MAX: usize = 64 << 10;
 
 /// Maximum total size of idle backlog blocks.
 const BLOCK_BYTES_MAX: usize = 16 << 20;
 /// Interval at which unused blocks are freed.
 const TRIM_INTERVAL_NS: u64 = 250_000_000;
+
+/// Borrowed input ranges, in write order.
+pub(crate) type Ranges = Vec<Borrowed>;
+
+/// One range of the input.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Borrowed {
+    /// Offset in `bytes` at which this range is inserted.
+    pub(super) after: usize,
+    pub(super) from: usize,
+    pub(super) len: usize,
+}
 
 /// The reusable allocations of an `OutBuf`.
 #[derive(Debug, Default)]
@@ -89,18 +101,8 @@ impl BufferPool {
         }
     }
 
-    /// Gives `out` a pooled buffer if it has no allocation.
     #[inline]
-    pub(crate) fn ensure_buffer(&mut self, out: &mut OutBuf) {
-        if out.is_unallocated() {
-            if let Some(buffer) = self.take_buffer() {
-                out.adopt_buffers(buffer);
-            }
-        }
-    }
-
-    #[inline]
-    fn take_buffer(&mut self) -> Option<PooledBuffer> {
+    pub(super) fn take_buffer(&mut self) -> Option<PooledBuffer> {
         let buffer = self.buffers.pop()?;
         self.buffer_bytes -= buffer.bytes.capacity();
         Some(buffer)
@@ -158,6 +160,7 @@ impl BufferPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::outbuf::OutBuf;
 
     #[test]
     fn blocks_are_reused_in_lifo_order() {
@@ -196,7 +199,7 @@ mod tests {
         pool.set_pending_limit(32 << 20);
         fill(&mut pool);
         assert_eq!(pool.buffers.len(), 4);
-        pool.ensure_buffer(&mut OutBuf::default());
+        OutBuf::default().ensure_buffer(&mut pool);
         assert_eq!(pool.buffers.len(), 3);
         fill(&mut pool);
         assert_eq!(pool.buffers.len(), 4);

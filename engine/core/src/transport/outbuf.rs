@@ -7,26 +7,13 @@
 use std::collections::VecDeque;
 
 use crate::invariants::{require, Checked};
-use crate::transport::buffer_pool::{BufferPool, PooledBuffer};
+use crate::transport::buffer_pool::{Borrowed, BufferPool, PooledBuffer, Ranges, BLOCK_MAX};
 
 /// Parts of at least this size are borrowed from the input instead of copied.
 pub const BORROW_MIN: usize = 1024;
 
 /// Backlog block sizes are powers of two that grow with the backlog.
 const BLOCK_MIN: usize = 4 << 10;
-pub(crate) const BLOCK_MAX: usize = 64 << 10;
-
-/// Borrowed input ranges, in write order.
-pub(crate) type Ranges = Vec<Borrowed>;
-
-/// One range of the input.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Borrowed {
-    /// Offset in `bytes` at which this range is inserted.
-    after: usize,
-    from: usize,
-    len: usize,
-}
 
 /// Output pending for more than one cycle. Blocks are never reallocated and come in a few sizes, so other connections
 /// can reuse them.
@@ -294,8 +281,18 @@ impl OutBuf {
         }
     }
 
+    /// Takes a buffer from `pool` if this one has no allocation.
+    #[inline]
+    pub(crate) fn ensure_buffer(&mut self, pool: &mut BufferPool) {
+        if self.is_unallocated() {
+            if let Some(buffer) = pool.take_buffer() {
+                self.adopt_buffers(buffer);
+            }
+        }
+    }
+
     /// Adopts recycled allocations if this buffer has none.
-    pub(crate) fn adopt_buffers(&mut self, buffers: PooledBuffer) {
+    fn adopt_buffers(&mut self, buffers: PooledBuffer) {
         if self.is_unallocated() {
             self.bytes = buffers.bytes;
             self.bytes.clear();
@@ -308,7 +305,7 @@ impl OutBuf {
     }
 
     #[inline]
-    pub(crate) fn is_unallocated(&self) -> bool {
+    fn is_unallocated(&self) -> bool {
         self.bytes.capacity() == 0
     }
 }

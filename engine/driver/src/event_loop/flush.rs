@@ -6,9 +6,8 @@
 
 use std::io;
 
-use crate::event_loop::read_ahead::CompletedRead;
 use crate::event_loop::EventLoop;
-use crate::net::input_blocks::Input;
+use crate::net::input_blocks::{CompletedRead, Input};
 use crate::net::io_pool::{Completion, IoPool, Job};
 use crate::net::socket::Phase;
 use crate::transport::layers::{Disconnect, BATCH_BYTES};

@@ -1,23 +1,11 @@
 //! Read-ahead: the I/O pool reads the next busy connection while the current one is processed.
 
-use std::io;
-use std::ops::Range;
-
 use crate::event_loop::flush::{spin_or_yield, SPINS_MAX};
 use crate::event_loop::{EventLoop, LARGE_FRAME_BYTES};
-use crate::net::input_blocks::{Block, BLOCK_BYTES};
+use crate::net::input_blocks::{CompletedRead, BLOCK_BYTES};
 use crate::net::io_pool::Job;
 use crate::net::socket::Phase;
 use crate::sys::Readiness;
-
-/// The result of a read into a block.
-pub(super) struct CompletedRead {
-    pub slot: u32,
-    pub block: Block,
-    /// The range offered to the read. Unprocessed input from earlier reads precedes it.
-    pub part: Range<usize>,
-    pub count: io::Result<usize>,
-}
 
 impl EventLoop {
     /// Submits a read to the I/O pool if the next connection to be served is busy.

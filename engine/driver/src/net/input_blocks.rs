@@ -1,5 +1,7 @@
 //! Reference-counted input buffers.
 
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum size of one read.
@@ -48,6 +50,15 @@ impl BlockPool {
     pub(crate) fn put(&mut self, block: Block) {
         self.free.push(block);
     }
+}
+
+/// The result of a read into a block.
+pub(crate) struct CompletedRead {
+    pub slot: u32,
+    pub block: Block,
+    /// The range offered to the read. Unprocessed input from earlier reads precedes it.
+    pub part: Range<usize>,
+    pub count: io::Result<usize>,
 }
 
 #[cfg(test)]

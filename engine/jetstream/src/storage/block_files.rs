@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -20,13 +20,11 @@ use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
 use super::file_cache::{FileCache, FileKey};
-use super::file_system::copy_up;
+use super::file_system::{copy_up, create_directory, sync_directory, FILE_MODE};
 use super::page_cache::{self, Loads};
 use super::wal_files::WAL_DIRECTORY;
 use natsfleet_driver::sys::{fill_random, lock};
 
-const DIRECTORY_MODE: u32 = 0o700;
-pub(super) const FILE_MODE: u32 = 0o600;
 /// A smaller read than this costs the same. A larger one would often decrypt a second frame.
 const AUTHENTICATED_READ_BYTES: usize = 256;
 const PAGE_BYTES: usize = 4 << 10;
@@ -84,16 +82,6 @@ fn to_storage_error(error: &io::Error) -> StorageError {
         _ if error.raw_os_error().is_none() => StorageError::Failed(error.to_string()),
         _ => StorageError::Unavailable(error.to_string()),
     }
-}
-
-/// Fsyncs a directory to make its entries durable.
-pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
-}
-
-/// Creates a directory and its parents with mode 0700.
-pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
 }
 
 /// Returns whether a file has a second name, as a payload file of the WAL or in quarantine. That one must not change.

@@ -9,31 +9,11 @@ use rustix::io::Errno;
 
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::file_system::is_layered;
-use super::fingerprint::{Fingerprint, Identity};
-use super::manifest::Manifest;
+use super::fingerprint::Fingerprint;
+use super::manifest::{Manifest, SeenFiles};
 
 /// A larger state file is not read to its end if its header shows a new checkpoint.
 const VERIFIED_BYTES_MAX: u64 = 1 << 20;
-
-/// The numbers of the checkpoints in `state.0` and `state.1`.
-pub(super) type CheckpointNumbers = [Option<u64>; 2];
-
-/// A stream's files as they were last seen.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SeenFiles {
-    directory: Identity,
-    states: [Option<Fingerprint>; 2],
-    /// The page files that each state file lists, in the order of their names.
-    page_files: [Vec<(PageFile, Fingerprint)>; 2],
-}
-
-impl SeenFiles {
-    /// Some file systems renumber a directory, so that alone does not count.
-    fn replaces(&self, earlier: &Self) -> bool {
-        let keeps_state = (0..2).any(|slot| self.states[slot].is_some() && self.states[slot] == earlier.states[slot]);
-        self.directory != earlier.directory && !keeps_state
-    }
-}
 
 /// The state of a stream's files. The texts name the file and what is wrong with it.
 #[derive(Debug, Clone, PartialEq, Eq)]

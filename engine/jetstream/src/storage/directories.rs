@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex};
 use natsfleet_streams::store::{check_versions, FileName, IndexCache, StorageError};
 
 use super::background::Background;
-use super::block_files::{create_directory, sync_directory, BlockFiles};
+use super::block_files::BlockFiles;
 use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
 use super::failures::Failures;
 use super::file_cache::FileCache;
-use super::file_system::is_layered;
+use super::file_system::{create_directory, is_layered, sync_directory};
 use super::manifest::{Manifest, SharedManifest};
 use natsfleet_driver::sys::lock;
 

@@ -14,8 +14,8 @@ use std::path::Path;
 
 use natsfleet_streams::store::FileName;
 
-use super::block_files::{sync_directory, FILE_MODE};
 use super::encryption::{EncryptedFile, Patch};
+use super::file_system::{sync_directory, FILE_MODE};
 
 const FILE: &str = "erase.journal";
 

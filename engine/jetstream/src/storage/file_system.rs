@@ -1,8 +1,10 @@
-//! What copy-on-write and layered file systems need to behave like the others (docs/howto/file-systems.md).
+//! File modes and directory operations, and what copy-on-write and layered file systems need to behave like the others
+//! (docs/howto/file-systems.md).
 
+use std::fs;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
 
 use rustix::fs::{ioctl_getflags, ioctl_setflags, AtFlags, FsWord, IFlags, Timespec, Timestamps, CWD, UTIME_NOW};
@@ -13,6 +15,18 @@ const OVERLAY_MAGIC: FsWord = 0x794c_7630;
 const FUSE_MAGIC: FsWord = 0x6573_5546;
 /// `FS_COMPR_FL` and `FS_NOCOMP_FL`. A file inherits them from its directory, and btrfs refuses `NOCOW` beside them.
 const COMPRESSION_FLAGS: IFlags = IFlags::from_bits_retain(0x4 | 0x400);
+const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const FILE_MODE: u32 = 0o600;
+
+/// Fsyncs a directory to make its entries durable.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// Creates a directory and its parents with mode 0700.
+pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
+}
 
 /// Asks the file system to overwrite a file in place, so that writing to its allocated space needs no more. On btrfs that
 /// works only while the file is empty. Returns false if it came too late for this file, but would work for a new one.

@@ -20,13 +20,13 @@ use std::thread::JoinHandle;
 
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::formats::MANIFEST;
+use natsfleet_streams::store::PageFile;
 use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 use rustix::io::Errno;
 
-use super::block_files::{sync_directory, FILE_MODE};
-use super::checkpoint_files::{CheckpointNumbers, SeenFiles};
 use super::failures::Failures;
-use super::fingerprint::is_linked;
+use super::file_system::{sync_directory, FILE_MODE};
+use super::fingerprint::{is_linked, Fingerprint, Identity};
 
 const FILE: &str = "manifest";
 const HEADER_BYTES: usize = 64;
@@ -34,6 +34,26 @@ const STREAM_BYTES: usize = 32;
 
 /// The manifest, which the WAL's storage and the stream directories share.
 pub(crate) type SharedManifest = Arc<Mutex<Manifest>>;
+
+/// The numbers of the checkpoints in `state.0` and `state.1`.
+pub(super) type CheckpointNumbers = [Option<u64>; 2];
+
+/// A stream's files as they were last seen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SeenFiles {
+    pub(super) directory: Identity,
+    pub(super) states: [Option<Fingerprint>; 2],
+    /// The page files that each state file lists, in the order of their names.
+    pub(super) page_files: [Vec<(PageFile, Fingerprint)>; 2],
+}
+
+impl SeenFiles {
+    /// Some file systems renumber a directory, so that alone does not count.
+    pub(super) fn replaces(&self, earlier: &Self) -> bool {
+        let keeps_state = (0..2).any(|slot| self.states[slot].is_some() && self.states[slot] == earlier.states[slot]);
+        self.directory != earlier.directory && !keeps_state
+    }
+}
 
 /// What is known of a stream's files.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ pub mod encryption;
 mod erase_journal;
 pub(crate) mod failures;
 pub(crate) mod file_cache;
-mod file_system;
+pub(crate) mod file_system;
 mod fingerprint;
 pub(crate) mod latency;
 pub(crate) mod manifest;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::Poll;
@@ -34,7 +34,7 @@ use self::payloads::Payloads;
 use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
-use super::file_system::{has_holes, overwrite_in_place};
+use super::file_system::{create_directory, has_holes, overwrite_in_place, FILE_MODE};
 use super::latency::Histogram;
 use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
@@ -42,8 +42,6 @@ use natsfleet_driver::sys::lock;
 
 /// The name of the WAL's directory within a store.
 pub(crate) const WAL_DIRECTORY: &str = "log";
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
 /// Maximum number of old segments kept for reuse.
 const SPARES_MAX: usize = 2;
 /// How far ahead of the write position a new file is zero-filled.
@@ -122,7 +120,7 @@ fn is_reusable(content: &EncryptedFile) -> bool {
 impl WalDir {
     /// Opens or creates the WAL directory. Segments are encrypted if there are keys.
     pub fn open(directory: &Path, keys: Keys) -> io::Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)?;
+        create_directory(directory)?;
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             File::open(parent)?.sync_all()?;
         }
@@ -400,7 +398,7 @@ impl WalDir {
     fn quarantine_segment(&mut self, segment: u64, reason: &str) -> io::Result<()> {
         self.open.remove(&segment);
         let target = self.directory.join("quarantine");
-        fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&target)?;
+        create_directory(&target)?;
         let name = format!("{segment:016}");
         fs::write(target.join(format!("{name}.txt")), format!("{reason}\n"))?;
         for file in self.list_payloads()?.iter().filter(|file| file.segment == segment).map(ToString::to_string) {

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::role_link::stream_input;
-use natsfleet_core::role_link::trace::TRACED_PUBLISH;
+use natsfleet_core::role_link::stream_input::TRACED_PUBLISH;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};

@@ -31,3 +31,9 @@ impl From<ErrorCode> for ApiError {
         Self::new(error, error.description())
     }
 }
+
+/// Fails with `error` unless `condition` holds.
+#[inline]
+pub(crate) fn require(condition: bool, error: ErrorCode) -> Result<(), ApiError> {
+    condition.then_some(()).ok_or_else(|| error.into())
+}

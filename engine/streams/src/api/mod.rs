@@ -30,15 +30,15 @@ pub(crate) use consumer_state::{InitialMessages, OrderedState, Part, PendingMess
 pub use context::CLOCK_STEP_NS;
 pub(crate) use context::{ClockStep, StreamContext};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
+pub(crate) use error::require;
 pub use error::ApiError;
 pub use notifications::{Notification, NotificationKind};
 pub use queries::{
-    BlockingKey, ConsumerBackup, ConsumerDefinition, ConsumerView, DeadLetterBacklog, InfoRequest, LostMessages,
-    PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StoredMessage, StreamState, StreamView,
+    BlockingKey, Concern, ConsumerBackup, ConsumerDefinition, ConsumerTrend, ConsumerView, DeadLetterBacklog,
+    InfoRequest, LostMessages, PriorityGroupState, Query, QueryReply, SequenceInfo, SourceView, StoredMessage,
+    StreamState, StreamView,
 };
 
 /// Highest supported `Nats-Required-Api-Level`.
 pub(crate) const API_LEVEL: i64 = 5;
-pub use survey::{
-    Concern, ConsumerLosses, ConsumerTrend, LimitUse, RefusedPublishes, StreamSurvey, StuckLetters, WaitingConsumer,
-};
+pub use survey::{ConsumerLosses, LimitUse, RefusedPublishes, StreamSurvey, StuckLetters, WaitingConsumer};

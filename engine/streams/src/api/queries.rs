@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApiError, ConsumerConfig, ConsumerTrend, EncodedJson, SavedPosition, StreamConfig};
+use super::{ApiError, ConsumerConfig, EncodedJson, SavedPosition, StreamConfig};
 use crate::encoding::is_default;
 
 /// A read of a stream's local replica.
@@ -208,6 +208,45 @@ pub struct ConsumerView {
     /// The oldest ones. Only a list of consumers and a survey have them.
     #[serde(skip_serializing_if = "is_default")]
     pub blocking_keys: Vec<BlockingKey>,
+}
+
+/// How a consumer with unfinished messages has fared in the last minute.
+///
+/// A message waits while it is undelivered or due for redelivery. One within its ack wait, back-off or NAK delay does not.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ConsumerTrend {
+    pub concern: Option<Concern>,
+    /// When the concern began.
+    pub since_ns: i64,
+    pub oldest_age_s: f64,
+    /// The delay that the consumer's metadata tolerates, or 0.
+    pub tolerated_s: f64,
+    pub in_per_s: f64,
+    pub out_per_s: f64,
+    /// Redeliveries after a timeout without a back-off, or after a NAK without a delay.
+    pub retries_per_s: f64,
+    pub caught_up_in_s: Option<f64>,
+    /// The time until the stream's limits remove a waiting message.
+    pub overtaken_in_s: Option<f64>,
+    /// The time since the last pull request, if this leader has had one.
+    pub last_pull_s: Option<f64>,
+    /// The status with which a pull request was refused within the last seconds, if one was.
+    pub pull_error: String,
+    /// The oldest unacknowledged message if it fails again and again, and otherwise 0.
+    pub failing_seq: u64,
+}
+
+/// What is wrong with a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Concern {
+    /// Messages wait and none is delivered, or its oldest message fails again and again.
+    Stalled,
+    /// The stream's limits will soon remove waiting messages.
+    NearRetention,
+    /// The waiting messages grow in number, or are older than the consumer tolerates.
+    Behind,
+    /// It redelivers about as much as it gets done, or more.
+    Redelivering,
 }
 
 /// A key of an ordered consumer whose unacknowledged message, `stream_seq`, holds back at least `waiting` others.

@@ -5,12 +5,13 @@
 
 use super::counters::{check_increment, Counter};
 use super::format1;
+use super::ingest::StoreDirectives;
 use super::schedules::{check_cancellation, check_definition};
 use super::validation::{
-    check_discard_new, check_message_size, check_totals, makes_room, parse_rollup, require, Rollup, StagedTotals,
+    check_discard_new, check_message_size, check_totals, makes_room, parse_rollup, Rollup, StagedTotals,
 };
 use super::Ingest;
-use crate::api::{ApiError, Discard, StreamContext};
+use crate::api::{require, ApiError, Discard, StreamContext};
 use crate::encoding::headers::{parse_ttl_as, push_line, push_with, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::formats::Rule;
@@ -29,25 +30,6 @@ pub(super) enum Admission {
     Accepted(StoreDirectives),
     /// The message is already stored under this sequence.
     Duplicate(u64),
-}
-
-/// How to store an accepted message.
-#[derive(Debug, Default)]
-pub(super) struct StoreDirectives {
-    pub(super) ttl: Ttl,
-    pub(super) rollup: Option<Rollup>,
-    /// Replacements for what the client sent.
-    pub(super) headers: Option<Vec<u8>>,
-    pub(super) payload: Option<Vec<u8>>,
-}
-
-impl StoreDirectives {
-    /// Returns the message as it will be stored.
-    #[inline]
-    pub(super) fn rewrite<'a>(&'a self, message: &InboundMessage<'a>) -> InboundMessage<'a> {
-        let headers = self.headers.as_deref().unwrap_or(message.headers);
-        InboundMessage { headers, payload: self.payload.as_deref().unwrap_or(message.payload), ..*message }
-    }
 }
 
 #[derive(Debug, Clone, Copy)]

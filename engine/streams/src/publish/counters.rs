@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::validation::require;
-use crate::api::{ApiError, StreamConfig};
+use crate::api::{require, ApiError, StreamConfig};
 use crate::encoding::headers::{fields, push_line, push_without, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};

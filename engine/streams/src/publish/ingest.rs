@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use natsfleet_core::subjects::subject::has_wildcard;
 
-use super::admission::StoreDirectives;
 use super::counters::counter_payload;
 use super::dedupe::Dedupe;
 use super::republish::Republisher;
@@ -21,6 +20,25 @@ use crate::schedule::{ScheduleHeaders, PURGE};
 use crate::store::{BlockStorage, Step, Unfinished};
 
 const SECOND_NS: i64 = 1_000_000_000;
+
+/// How to store an accepted message.
+#[derive(Debug, Default)]
+pub(super) struct StoreDirectives {
+    pub(super) ttl: Ttl,
+    pub(super) rollup: Option<Rollup>,
+    /// Replacements for what the client sent.
+    pub(super) headers: Option<Vec<u8>>,
+    pub(super) payload: Option<Vec<u8>>,
+}
+
+impl StoreDirectives {
+    /// Returns the message as it will be stored.
+    #[inline]
+    pub(super) fn rewrite<'a>(&'a self, message: &InboundMessage<'a>) -> InboundMessage<'a> {
+        let headers = self.headers.as_deref().unwrap_or(message.headers);
+        InboundMessage { headers, payload: self.payload.as_deref().unwrap_or(message.payload), ..*message }
+    }
+}
 
 /// An admitted message that is not stored yet.
 #[derive(Debug)]

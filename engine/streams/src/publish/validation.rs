@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::Counter;
-use crate::api::{ApiError, Discard, StreamConfig, API_LEVEL};
+use crate::api::{require, ApiError, Discard, StreamConfig, API_LEVEL};
 use crate::encoding::headers::{fields, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleHeaders;
@@ -68,11 +68,6 @@ impl StagedTotals {
 pub(super) enum Rollup {
     Subject,
     All,
-}
-
-#[inline]
-pub(super) fn require(condition: bool, error: ErrorCode) -> Result<(), ApiError> {
-    condition.then_some(()).ok_or_else(|| error.into())
 }
 
 #[inline]

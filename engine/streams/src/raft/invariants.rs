@@ -3,19 +3,14 @@
 
 use std::fmt;
 
+use natsfleet_core::invariants::{require, Checked};
+
 use super::log::EntryType;
 use super::progress::LeaderState;
 use super::replica::{RaftState, Replica};
 use super::types::GroupId;
 use super::MultiRaft;
 use crate::wal::WalFiles;
-
-/// The result of a check. The error states the rule that is broken.
-pub(super) type Checked = Result<(), &'static str>;
-
-pub(super) fn require(holds: bool, rule: &'static str) -> Checked {
-    holds.then_some(()).ok_or(rule)
-}
 
 /// A rule that a replica does not keep.
 #[derive(Debug, Clone, PartialEq, Eq)]

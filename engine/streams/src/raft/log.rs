@@ -4,7 +4,8 @@ use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::invariants::{require, Checked};
+use natsfleet_core::invariants::{require, Checked};
+
 use crate::wal::{encoded_size, LogPosition};
 
 /// The type of a log entry.

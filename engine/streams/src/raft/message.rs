@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::log::{Entry, EntryType};
 use super::membership::ConfState;
-use super::quorum_recovery::SurveyResponse;
 use super::types::{GroupId, PeerId};
 use crate::encoding::binary::{Reader, Writer};
 
@@ -63,6 +62,20 @@ pub struct InstallSnapshot {
     pub number: u32,
     pub last: bool,
     pub data: Arc<Vec<u8>>,
+}
+
+/// A replica's response to a survey.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SurveyResponse {
+    pub round: u64,
+    pub last: u64,
+    pub last_term: u64,
+    /// The stream's applied index. May exceed `last` after WAL corruption.
+    pub applied: u64,
+    pub has_leader: bool,
+    pub promotable: bool,
+    /// The replica's configuration. `target_nodes` holds the nodes that it would survey.
+    pub members: ConfState,
 }
 
 /// A message between replicas of a group.

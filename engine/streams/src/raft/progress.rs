@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::invariants::{require, Checked};
+use natsfleet_core::invariants::{require, Checked};
+
 use super::membership::ConfState;
 use super::types::PeerId;
 

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::membership::ConfState;
-use super::message::{Append, Message};
+use super::message::{Append, Message, SurveyResponse};
 use super::replica::{Context, RaftState, Replica};
 use super::types::{GroupId, Notice, PeerId};
 use super::MultiRaft;
@@ -31,20 +31,6 @@ const REPEATS_MAX: u8 = 4;
 /// Returns the recovery epoch of `term`: the number of recoveries started before it.
 pub fn epoch(term: u64) -> u64 {
     term >> EPOCH_SHIFT
-}
-
-/// A replica's response to a survey.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SurveyResponse {
-    pub round: u64,
-    pub last: u64,
-    pub last_term: u64,
-    /// The stream's applied index. May exceed `last` after WAL corruption.
-    pub applied: u64,
-    pub has_leader: bool,
-    pub promotable: bool,
-    /// The replica's configuration. `target_nodes` holds the nodes that it would survey.
-    pub members: ConfState,
 }
 
 impl SurveyResponse {

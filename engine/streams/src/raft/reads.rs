@@ -10,11 +10,11 @@
 #[cfg(test)]
 mod tests;
 
+use natsfleet_core::invariants::{require, Checked};
+
 use super::health::Unhealthy;
-use super::invariants::{require, Checked};
 use super::membership::ConfState;
-use super::message::{Envelope, Message};
-use super::quorum_recovery::SurveyResponse;
+use super::message::{Envelope, Message, SurveyResponse};
 use super::replica::{Context, RaftState, Replica};
 use super::types::{GroupId, PeerId};
 use super::MultiRaft;

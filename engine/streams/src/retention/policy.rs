@@ -9,34 +9,20 @@
 //! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
 //! after `max_deliver` or a filter change. With `ack_policy: none`, delivery counts as the ack.
 
-use std::iter::Chain;
 use std::ops::Range;
 
-use super::removals::Removal;
+use super::removals::{Release, Removal};
 use super::Contents;
 use crate::api::{Retention, StreamContext};
 use crate::consumer::{AckRecord, RemovedSeqs};
 use crate::encoding::binary::Reader;
 use crate::formats::Rule;
-use crate::store::{BlockStorage, Step, SubjectId, Unfinished};
+use crate::store::{BlockStorage, Step, Unfinished};
 
 /// Up to this many consumed messages are released at once, which needs no allocation.
 const RELEASED_AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Checking whether a consumer needs a message or a subject.
 const CHECK_WORK: u64 = 8;
-
-/// The messages that are still to be checked for removal.
-#[derive(Debug)]
-pub(super) enum Release {
-    Consumed(Box<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>),
-    /// The subjects from `next_id` on may extend `seqs`, the range in which a message may have lost its last consumer.
-    Subjects {
-        from: u64,
-        next_id: SubjectId,
-        seqs: Range<u64>,
-    },
-    Range(Range<u64>),
-}
 
 /// Why a message is checked for removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

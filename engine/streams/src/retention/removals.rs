@@ -3,9 +3,12 @@
 //! A command or a rollup only queues one. Nothing else is applied until the queue is empty, so the result is the same
 //! wherever a replica pauses.
 
-use super::policy::Release;
+use std::iter::Chain;
+use std::ops::Range;
+
 use super::{Cause, Contents, DELETED, NO_ADVISORY};
 use crate::api::StreamContext;
+use crate::consumer::RemovedSeqs;
 use crate::formats::Rule;
 use crate::store::{BlockStorage, Filter, Step, SubjectId, Tally, Unfinished};
 
@@ -26,6 +29,19 @@ pub(super) enum Removal {
     OverTotals,
     /// What the retention policy lets go.
     Released(Release),
+}
+
+/// The messages that are still to be checked for removal.
+#[derive(Debug)]
+pub(super) enum Release {
+    Consumed(Box<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>),
+    /// The subjects from `next_id` on may extend `seqs`, the range in which a message may have lost its last consumer.
+    Subjects {
+        from: u64,
+        next_id: SubjectId,
+        seqs: Range<u64>,
+    },
+    Range(Range<u64>),
 }
 
 /// A purge by subject. It counts the matches first, because it may have to keep the newest.

@@ -7,7 +7,7 @@ use super::files::{BlockStorage, FileName};
 use super::record;
 use super::rewrite::{Source, Task};
 use super::segment::{Segment, SLOTS_MAX};
-use super::subjects::NONE;
+use super::subject_names::NONE;
 use super::Store;
 
 /// Maximum blocks merged into one.

@@ -83,6 +83,24 @@ impl fmt::Display for StorageError {
 
 impl std::error::Error for StorageError {}
 
+/// A message exists but cannot be read now. The store has noted it for repair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The message's sequence.
+    pub seq: u64,
+    /// The operating system's error, after which the message may be intact. `None` if the record is damaged.
+    pub system_error: Option<String>,
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.system_error {
+            Some(error) => write!(f, "message {} cannot be read: {error}", self.seq),
+            None => write!(f, "message {} is damaged and awaits repair", self.seq),
+        }
+    }
+}
+
 /// How urgently a range is loaded from the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadPriority {

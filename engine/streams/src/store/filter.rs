@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use natsfleet_core::subjects::subject;
 
-use super::selection::TooBroad;
 use super::signature::Pattern;
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 
 /// Cached match results.
 const MATCH: u8 = 2;
@@ -71,6 +70,14 @@ impl Found {
         self.matches.sort_unstable();
         end
     }
+}
+
+/// An effort that does not suffice to select a filter's subjects, as long as the stream has at least so many. It keeps a
+/// long scan from trying again in each step.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TooBroad {
+    pub(super) effort: u64,
+    pub(super) subjects: usize,
 }
 
 /// A set of filter subjects, which may contain wildcards.

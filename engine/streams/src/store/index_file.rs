@@ -9,7 +9,7 @@ use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, BLOCK_HEADER_BYTES};
 use super::segment::{Columns, Segment};
-use super::subjects::NONE;
+use super::subject_names::NONE;
 use super::Store;
 
 /// Returns the size of a segment's index file.

@@ -2,17 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use natsfleet_core::invariants::{require, Checked};
+
 use super::files::{BlockStorage, FileName};
 use super::record::BLOCK_HEADER_BYTES;
 use super::segment::{Segment, SLOTS_MAX};
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 use super::Store;
 
-fn require(holds: bool, rule: &'static str) -> Result<(), &'static str> {
-    holds.then_some(()).ok_or(rule)
-}
-
-fn check_segment(segment: &Segment) -> Result<(), &'static str> {
+fn check_segment(segment: &Segment) -> Checked {
     let Some(index) = segment.index() else {
         require(segment.has_file() && segment.summary.is_some(), "an evicted index has a file and a summary")?;
         let live = (0..segment.slots()).filter(|&slot| segment.is_live(slot)).count();
@@ -39,7 +37,7 @@ fn check_segment(segment: &Segment) -> Result<(), &'static str> {
 
 impl<B: BlockStorage> Store<B> {
     /// Returns the first broken rule, if any. It reads no file, and takes time proportional to the number of messages.
-    pub fn check_invariants(&self) -> Result<(), &'static str> {
+    pub fn check_invariants(&self) -> Checked {
         self.segments.iter().try_for_each(check_segment)?;
         self.check_totals()?;
         self.check_subjects()?;
@@ -47,7 +45,7 @@ impl<B: BlockStorage> Store<B> {
         self.check_damage()
     }
 
-    fn check_totals(&self) -> Result<(), &'static str> {
+    fn check_totals(&self) -> Checked {
         let (totals, segments) = (self.totals, &self.segments);
         let mut pairs = segments.iter().zip(segments.iter().skip(1));
         require(pairs.all(|(one, next)| one.end_seq() <= next.first), "blocks are in sequence order")?;
@@ -61,7 +59,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Needs all indexes, so it checks nothing while one is evicted.
-    fn check_subjects(&self) -> Result<(), &'static str> {
+    fn check_subjects(&self) -> Checked {
         if self.segments.iter().any(Segment::is_evicted) || self.loading.miscounted.is_some() {
             return Ok(());
         }
@@ -89,7 +87,7 @@ impl<B: BlockStorage> Store<B> {
         require(is_interned && self.subjects.len() == found.len(), "exactly the subjects with messages are interned")
     }
 
-    fn check_blocks(&self) -> Result<(), &'static str> {
+    fn check_blocks(&self) -> Checked {
         let blocks: BTreeSet<u64> = self.segments.iter().map(|segment| segment.block).collect();
         require(blocks.len() == self.segments.len(), "each block has one index")?;
         require(blocks.last().is_none_or(|&last| last < self.next_block), "block numbers are not reused")?;
@@ -105,7 +103,7 @@ impl<B: BlockStorage> Store<B> {
         require(!self.has_active_block || is_last, "the write buffer belongs to the last block")
     }
 
-    fn check_damage(&self) -> Result<(), &'static str> {
+    fn check_damage(&self) -> Checked {
         let (unreadable, exists) = (self.unreadable(), |seq: u64| self.contains(seq));
         require(unreadable.iter().all(exists), "an unreadable message stays in the index")?;
         require(self.damage.corrupt.intersection(&self.damage.faulted).is_empty(), "a read error is not damage")?;

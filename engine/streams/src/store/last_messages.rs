@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::files::BlockStorage;
+use super::subject_names::SubjectId;
 use super::subject_order::Walk;
-use super::subjects::SubjectId;
 use super::work::{Step, Unfinished};
 use super::{Filter, Store, Totals};
 

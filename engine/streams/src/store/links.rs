@@ -7,7 +7,7 @@ use super::files::BlockStorage;
 use super::lookup::first_live;
 use super::search::Searched;
 use super::segment::Segment;
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 use super::work::{Step, SLOTS_PER_UNIT};
 use super::Store;
 

@@ -1,6 +1,6 @@
 //! Which slots of a block have a message, for an index that is not in memory.
 
-use super::subjects::{SubjectId, NONE};
+use super::subject_names::{SubjectId, NONE};
 
 /// One bit per slot, as in a state file. A block without removed messages needs none.
 #[derive(Debug, Default)]

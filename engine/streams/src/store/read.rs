@@ -1,8 +1,6 @@
 //! Reads messages, and tells one that does not exist from one that cannot be read.
 
-use std::fmt;
-
-use super::files::{BlockStorage, FileName, StorageError};
+use super::files::{BlockStorage, FileName, StorageError, Unreadable};
 use super::record::{self, Message};
 use super::segment::Segment;
 use super::tail::Tail;
@@ -22,24 +20,6 @@ impl SingleReads {
     /// Returns whether the next read from a block loads its index.
     pub(super) fn is_exhausted(&self, block: u64) -> bool {
         self.block == block && self.count >= SINGLE_READS_MAX
-    }
-}
-
-/// A message exists but cannot be read now. The store has noted it for repair.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unreadable {
-    /// The message's sequence.
-    pub seq: u64,
-    /// The operating system's error, after which the message may be intact. `None` if the record is damaged.
-    pub system_error: Option<String>,
-}
-
-impl fmt::Display for Unreadable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.system_error {
-            Some(error) => write!(f, "message {} cannot be read: {error}", self.seq),
-            None => write!(f, "message {} is damaged and awaits repair", self.seq),
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::files::BlockStorage;
 use super::segment::Segment;
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 use super::summary::{count_by_subject, SubjectCount, SubjectSummary};
 use super::work::{Step, Unfinished, MESSAGE_WORK, SEEK_WORK, SLOTS_PER_UNIT, STEP_WORK};
 use super::Store;

@@ -9,7 +9,7 @@ use std::cell::{Cell, Ref, RefCell};
 use super::index_cache::{IndexCache, Reservation};
 use super::live_slots::LiveSlots;
 use super::record::BLOCK_HEADER_BYTES;
-use super::subjects::{SubjectId, NONE};
+use super::subject_names::{SubjectId, NONE};
 use super::summary::SubjectSummary;
 
 /// Maximum slots per block.

@@ -6,8 +6,9 @@
 use std::cell::OnceCell;
 
 use super::files::BlockStorage;
+use super::filter::TooBroad;
 use super::segment::Segment;
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 use super::work::{Step, SIGNATURES_PER_UNIT, SLOTS_PER_UNIT, STEP_WORK};
 use super::{Filter, Store};
 
@@ -15,14 +16,6 @@ use super::{Filter, Store};
 pub(super) const EFFORT_MIN: u64 = 64;
 /// Following one link between messages.
 const LINK_WORK: u64 = 4;
-
-/// An effort that does not suffice to select a filter's subjects, as long as the stream has at least so many. It keeps a
-/// long scan from trying again in each step.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct TooBroad {
-    effort: u64,
-    subjects: usize,
-}
 
 /// The matching subjects that have a message from some sequence on.
 #[derive(Debug)]

@@ -8,9 +8,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::signature::{Pattern, Signature};
-use super::subjects::SubjectId;
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
+
+/// ID of an interned subject.
+pub type SubjectId = u32;
+
+/// Marks the slot of a removed message.
+pub(super) const NONE: SubjectId = u32::MAX;
 
 const PAGE_IDS: usize = if cfg!(test) { 4 } else { 128 };
 /// A checkpoint removes the released names of so many pages in about a millisecond. With more, a release does one page.

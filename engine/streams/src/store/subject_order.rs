@@ -9,8 +9,7 @@ use std::ops::RangeInclusive;
 use natsfleet_core::subjects::subject;
 
 use super::signature::Pattern;
-use super::subject_names::SubjectNames;
-use super::subjects::SubjectId;
+use super::subject_names::{SubjectId, SubjectNames};
 use super::work::{Step, Work, SEEK_WORK, SIGNATURES_PER_UNIT};
 
 const LEAF_IDS_MAX: usize = if cfg!(test) { 4 } else { 256 };

@@ -4,7 +4,7 @@
 
 use hashbrown::HashTable;
 
-use super::subjects::SubjectId;
+use super::subject_names::SubjectId;
 
 /// With more subjects than this, the index has `TABLES` tables instead of one.
 const SINGLE_TABLE_SUBJECTS: usize = if cfg!(test) { 64 } else { 1 << 15 };

@@ -10,18 +10,12 @@ use std::borrow::BorrowMut;
 use std::hash::BuildHasher;
 
 use super::signature::{Pattern, TokenCounts};
-use super::subject_names::{Entry, SubjectNames};
+use super::subject_names::{Entry, SubjectId, SubjectNames};
 use super::subject_order::{literal_prefix, SubjectOrder, Walk};
 use super::subject_table::SubjectTable;
 use super::work::{Step, Work};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
-
-/// ID of an interned subject.
-pub type SubjectId = u32;
-
-/// Marks the slot of a removed message.
-pub(super) const NONE: SubjectId = u32::MAX;
 
 /// A subject and its messages.
 #[derive(Debug, Clone, Copy)]

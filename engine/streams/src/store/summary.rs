@@ -2,7 +2,7 @@
 //!
 //! Subjects get their IDs in order of appearance, so those of one block tend to be close together.
 
-use super::subjects::{SubjectId, NONE};
+use super::subject_names::{SubjectId, NONE};
 use crate::encoding::binary::{Reader, Writer};
 
 /// A block with up to this many subjects has a range for each. In any other, the closest ones share a range.

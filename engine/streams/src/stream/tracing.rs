@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use natsfleet_core::role_link::stream_input::KIND_BITS;
-use natsfleet_core::role_link::trace::{TraceContext, REPORT_ACCOUNT, TRACED_PUBLISH};
+use natsfleet_core::role_link::stream_input::{KIND_BITS, TRACED_PUBLISH};
+use natsfleet_core::role_link::trace::{TraceContext, REPORT_ACCOUNT};
 use serde::Serialize;
 
 use super::Stream;

@@ -6,7 +6,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::payloads::PayloadFile;
 use crate::formats::PayloadFileName;
 
 /// A failed file operation.
@@ -77,6 +76,15 @@ impl Deref for Part<'_> {
             Self::Shared(bytes) => bytes,
         }
     }
+}
+
+/// A payload file and its content.
+#[derive(Debug, Clone)]
+pub struct PayloadFile {
+    /// The file's name.
+    pub name: PayloadFileName,
+    /// The file's bytes, which are opaque to the WAL.
+    pub content: Arc<Vec<u8>>,
 }
 
 /// Storage for WAL segments: preallocated files whose numbers increase and are never reused.

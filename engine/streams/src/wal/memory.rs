@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use super::files::{FileError, SegmentChange, WalExtent, WalFiles};
-use super::payloads::PayloadFile;
+use super::files::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
 use crate::formats::PayloadFileName;
 
 /// Clones share the same files.

@@ -16,8 +16,8 @@ mod segment;
 mod tests;
 mod writer;
 
-pub use files::{FileError, Part, SegmentChange, WalExtent, WalFiles};
-pub use payloads::{PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
+pub use files::{FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
+pub use payloads::{PayloadRef, EXTERNAL_BYTES_MIN};
 pub use record::{encode_record, encoded_size, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
 pub use segment::PREAMBLE_BYTES;

@@ -8,8 +8,6 @@
 //! the rest of the whole body
 //! ```
 
-use std::sync::Arc;
-
 use super::files::WalFiles;
 use super::record::Record;
 use crate::encoding::binary::{Reader, Writer};
@@ -28,15 +26,6 @@ pub struct PayloadRef {
     pub file_offset: u32,
     /// The length, at least [`EXTERNAL_BYTES_MIN`].
     pub bytes: u32,
-}
-
-/// A payload file and its content.
-#[derive(Debug, Clone)]
-pub struct PayloadFile {
-    /// The file's name.
-    pub name: PayloadFileName,
-    /// The file's bytes, which are opaque to the WAL.
-    pub content: Arc<Vec<u8>>,
 }
 
 impl Record<'_> {

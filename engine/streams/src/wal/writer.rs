@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::flight::Flight;
-use super::files::{FileError, WalExtent, WalFiles};
-use super::payloads::{self, PayloadFile, PayloadRef};
+use super::files::{FileError, PayloadFile, WalExtent, WalFiles};
+use super::payloads::{self, PayloadRef};
 use super::pending::PendingRecords;
 use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
 use super::scrub::Scrub;

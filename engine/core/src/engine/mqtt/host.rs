@@ -7,7 +7,8 @@ use crate::connections::Conn;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::mqtt::endpoint::{Endpoint, Format, Receiver, Sid};
-use crate::mqtt::session::{push_number, Host, Parts, Token};
+use crate::mqtt::headers::push_number;
+use crate::mqtt::session::{Host, Parts, Token};
 use crate::mqtt::topic::push_subject;
 use crate::mqtt::{MqttEvent, MqttSettings, StoreSettings};
 

@@ -1,12 +1,13 @@
 //! Decodes the packets that clients send.
 
-use crate::mqtt::codec::encode::DUPLICATE;
 use crate::mqtt::codec::fields::check_shortest;
 use crate::mqtt::codec::properties::*;
 use crate::mqtt::codec::{reason, PacketError, Reader, SubscriptionOptions, Version};
 use crate::mqtt::topic::check_filter;
 
 const INVALID_FIRST_BYTE: PacketError = PacketError::malformed("the packet type or its flags are invalid");
+/// The DUP flag in the first byte of PUBLISH.
+pub(crate) const DUPLICATE: u8 = 0x08;
 
 const CONNECT_PROPERTIES: &[u8] = &[
     SESSION_EXPIRY,

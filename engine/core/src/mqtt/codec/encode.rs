@@ -1,13 +1,11 @@
 //! Encodes the packets that the server sends.
 
 use crate::mqtt::codec::properties::{push_property, Value, WILL_DELAY};
-use crate::mqtt::codec::{push_binary, push_varint, reason, AckKind, Version, Will};
+use crate::mqtt::codec::{push_binary, push_varint, reason, AckKind, Version, Will, DUPLICATE};
 
 pub(crate) const PING_RESPONSE: &[u8] = &[0xD0, 0];
 pub(crate) const SUBACK: u8 = 0x90;
 pub(crate) const UNSUBACK: u8 = 0xB0;
-/// The DUP flag in the first byte of PUBLISH.
-pub(crate) const DUPLICATE: u8 = 0x08;
 /// The largest packet that the format allows.
 pub(crate) const PACKET_BYTES_MAX: usize = 1 << 28;
 

@@ -6,6 +6,7 @@ mod fields;
 pub mod properties;
 pub mod reason;
 
+pub(crate) use decode::DUPLICATE;
 pub use decode::{next_packet, AckKind, Connect, Decoded, Packet, Publish, Subscribe, Will};
 pub(crate) use fields::{is_text, push_binary, push_varint, Reader};
 

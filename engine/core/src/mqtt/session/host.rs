@@ -2,7 +2,7 @@
 
 use crate::mqtt::codec::{encode, AckKind};
 use crate::mqtt::endpoint::{Format, Receiver, Sid};
-use crate::mqtt::session::store::Token;
+use crate::mqtt::headers::{parse_number, push_number};
 use crate::mqtt::{MqttEvent, MqttSettings, StoreSettings};
 
 /// A NATS message.
@@ -11,6 +11,52 @@ pub(crate) struct Parts<'a> {
     pub subject: &'a [u8],
     pub headers: &'a [u8],
     pub payload: &'a [u8],
+}
+
+/// Identifies a request in its reply subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Token {
+    /// Stores the client's message with this number as a retained message.
+    Retain(u64),
+    /// Stores the client's message with this number for subscribers.
+    Store(u64),
+    /// Writes this version of the in-flight record.
+    Record(u64),
+    /// Requeues the pending messages of this subscription.
+    Requeue(u32),
+    /// Acknowledges the delivery of this stream sequence, which has this packet identifier.
+    Ack(u16, u64),
+    /// Reads this page of retained messages.
+    Page(u64),
+}
+
+impl Token {
+    pub fn push(self, out: &mut Vec<u8>) {
+        let (kind, number) = match self {
+            Self::Retain(number) => (b'r', number),
+            Self::Store(number) => (b's', number),
+            Self::Record(version) => (b'w', version),
+            Self::Requeue(number) => (b'q', number.into()),
+            Self::Ack(id, seq) => (b'a', seq << 16 | u64::from(id)),
+            Self::Page(page) => (b'p', page),
+        };
+        out.push(kind);
+        push_number(out, number);
+    }
+
+    pub fn parse(token: &[u8]) -> Option<Self> {
+        let (kind, digits) = token.split_first()?;
+        let number: u64 = parse_number(digits)?;
+        Some(match kind {
+            b'r' => Self::Retain(number),
+            b's' => Self::Store(number),
+            b'w' => Self::Record(number),
+            b'q' => Self::Requeue(number.try_into().ok()?),
+            b'a' => Self::Ack(number as u16, number >> 16),
+            b'p' => Self::Page(number),
+            _ => return None,
+        })
+    }
 }
 
 /// The connection and account of a session. Once the connection is closed, only requests and publishes have an effect.

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::mqtt::codec::properties::MESSAGE_EXPIRY;
 use crate::mqtt::codec::{reason, AckKind, PacketError, Publish, Reader, Version};
 use crate::mqtt::headers::Block;
-use crate::mqtt::session::host::{Host, Parts};
+use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::record::Record;
-use crate::mqtt::session::store::{Attempt, Failure, PubAck, Token};
+use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
 /// Input pauses at this many waiting messages. It is also the server's Receive Maximum.

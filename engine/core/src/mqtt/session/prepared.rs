@@ -1,7 +1,7 @@
 //! Messages that wait to be sent to the client.
 
-use crate::mqtt::codec::encode::{publish_flags, DUPLICATE};
-use crate::mqtt::codec::Reader;
+use crate::mqtt::codec::encode::publish_flags;
+use crate::mqtt::codec::{Reader, DUPLICATE};
 use crate::mqtt::session::retained::Retained;
 use crate::mqtt::session::subscriptions::Delivery;
 

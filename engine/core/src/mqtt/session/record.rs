@@ -4,8 +4,8 @@
 //! flight at a time and carries all changes so far.
 
 use crate::mqtt::codec::{PacketError, Reader};
-use crate::mqtt::session::host::{Host, Parts};
-use crate::mqtt::session::store::{Attempt, Failure, PubAck, Token};
+use crate::mqtt::session::host::{Host, Parts, Token};
+use crate::mqtt::session::store::{Attempt, Failure, PubAck};
 
 /// The first byte of the record. docs/formats.md describes the rest.
 const FORMAT: u8 = 1;

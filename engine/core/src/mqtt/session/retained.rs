@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::mqtt::headers::{fields, parse_number};
-use crate::mqtt::session::host::{Host, Parts};
-use crate::mqtt::session::store::{Attempt, Failure, Token, RETAINED_STREAM};
+use crate::mqtt::session::host::{Host, Parts, Token};
+use crate::mqtt::session::store::{Attempt, Failure, RETAINED_STREAM};
 use crate::subjects::reserved::MQTT_RETAINED_PREFIX;
 
 const PAGE_MESSAGES: usize = 1024;

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::mqtt::endpoint::{Receiver, Sid};
-use crate::mqtt::headers::parse_number;
-use crate::mqtt::session::host::{Host, Parts};
-use crate::mqtt::session::store::{push_number, Attempt, Failure, Token, DELIVER_PREFIX, MESSAGES_STREAM};
+use crate::mqtt::headers::{parse_number, push_number};
+use crate::mqtt::session::host::{Host, Parts, Token};
+use crate::mqtt::session::store::{Attempt, Failure, DELIVER_PREFIX, MESSAGES_STREAM};
 use crate::mqtt::topic::Filter;
 use crate::mqtt::Grant;
 use crate::subjects::reserved::REQUEUE;

@@ -13,8 +13,8 @@ mod transform;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-pub use function::wildcard_reference;
-pub use transform::{Transform, TransformError};
+pub use function::{wildcard_reference, TransformError};
+pub use transform::Transform;
 
 use crate::protocol::quote::quoted;
 use crate::subjects::subject;

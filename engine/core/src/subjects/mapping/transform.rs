@@ -5,54 +5,11 @@
 //!
 //! Callers handle the stream configuration defaults for an empty source (`>`) or destination (no transform).
 
-use std::fmt;
-
-use super::function::{self, Cut, Function};
+use super::function::{self, Cut, Function, TransformError};
 use crate::subjects::subject;
 
 /// The most tokens that a source or a destination may have.
 const TOKENS_MAX: usize = 255;
-
-/// An invalid transform. Messages match nats-server's.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TransformError {
-    /// The source is invalid, the destination contains `*`, or only one of them ends in `>`.
-    BadSubject,
-    /// An invalid destination token, included if the message should show it.
-    BadToken(Option<Vec<u8>>),
-    /// The function name is unknown.
-    UnknownFunction(Vec<u8>),
-    /// The source has no wildcard with this index. The index is `None` if the source is a literal.
-    IndexOutOfRange(Vec<u8>, Option<i64>),
-    /// A function has too few arguments.
-    NotEnoughArguments(Vec<u8>),
-    /// A function has too many arguments.
-    TooManyArguments(Vec<u8>),
-    /// An argument is not a number, is out of range or is an invalid separator.
-    BadArgument(Vec<u8>),
-}
-
-impl fmt::Display for TransformError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (reason, token) = match self {
-            Self::BadSubject => return f.write_str("invalid subject"),
-            Self::BadToken(None) => return f.write_str("invalid mapping destination: invalid transform"),
-            Self::BadToken(Some(token)) => ("invalid transform", token),
-            Self::UnknownFunction(token) => ("unknown function", token),
-            Self::IndexOutOfRange(token, _) => ("wildcard index out of range", token),
-            Self::NotEnoughArguments(token) => ("not enough arguments passed to the function", token),
-            Self::TooManyArguments(token) => ("too many arguments passed to the function", token),
-            Self::BadArgument(token) => ("function argument is invalid or in the wrong format", token),
-        };
-        write!(f, "invalid mapping destination: {reason} in {}", String::from_utf8_lossy(token))?;
-        match self {
-            Self::IndexOutOfRange(_, Some(index)) => write!(f, ": [{index}]"),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl std::error::Error for TransformError {}
 
 /// One piece of the output. Token indexes are zero-based positions in the input subject.
 #[derive(Debug, Clone, PartialEq, Eq)]

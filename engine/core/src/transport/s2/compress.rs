@@ -1,12 +1,10 @@
 //! S2 block encoder.
 
 use super::level::Level;
-use super::matches::{load_u32, match_length, HashChains, SearchDepth, Tables, MATCH_MIN};
+use super::matches::{load_u32, match_length, HashChains, SearchDepth, Tables, COPY2_OFFSET_LIMIT, MATCH_MIN};
 
 /// Exclusive limit of an 11-bit copy offset.
 const COPY1_OFFSET_LIMIT: usize = 1 << 11;
-/// Exclusive limit of a 16-bit copy offset.
-pub(super) const COPY2_OFFSET_LIMIT: usize = 1 << 16;
 /// The match search stops this far from the end, so that word loads stay in bounds.
 const INPUT_MARGIN: usize = 16;
 

@@ -5,6 +5,8 @@ pub(super) const MATCH_MIN: usize = 4;
 const FAST_BITS: std::ops::RangeInclusive<u32> = 8..=14;
 const CHAIN_BITS: std::ops::RangeInclusive<u32> = 8..=16;
 const NO_POSITION: u32 = u32::MAX;
+/// Exclusive limit of a 16-bit copy offset.
+pub(super) const COPY2_OFFSET_LIMIT: usize = 1 << 16;
 
 /// Reusable storage for the hash tables.
 #[derive(Debug, Default)]
@@ -98,7 +100,7 @@ impl<'a> HashChains<'a> {
             if candidate == NO_POSITION || from >= at {
                 break;
             }
-            let cost = if at - from < super::compress::COPY2_OFFSET_LIMIT { 3 } else { 5 };
+            let cost = if at - from < COPY2_OFFSET_LIMIT { 3 } else { 5 };
             // A longer match must also match the byte just past the current best.
             let best_length = best.map_or(0, |found| found.length);
             if plain.get(from + best_length) == plain.get(at + best_length) {

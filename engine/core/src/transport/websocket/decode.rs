@@ -1,7 +1,7 @@
 //! Incremental decoding of WebSocket frames into the NATS byte stream.
 
 use super::client_mask::FrameMasker;
-use super::close::{control_frame, reply_to_close};
+use super::close::{close_frame, control_frame, reply_to_close};
 use super::deflate::{Flate, Inflater};
 use super::error::WsError;
 use super::frame::{FrameContext, InboundHeader, Opcode, CONTROL_BYTES_MAX, HEADER_BYTES_MAX};
@@ -128,7 +128,7 @@ impl WsCodec {
                 self.finished = true;
                 self.inflater = None;
                 self.control = None;
-                error.write_close_frame(control);
+                close_frame(error.status(), &error.to_string(), control);
                 Err(error)
             }
         }

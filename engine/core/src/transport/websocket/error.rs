@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use super::close::close_frame;
-
 /// A violation by the peer; the connection must be closed. `Display` is the text for the log and the close frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WsError {
@@ -50,11 +48,6 @@ impl WsError {
             Self::TextForbidden => 1003,
             _ => 1002,
         }
-    }
-
-    /// Appends the close frame for this error.
-    pub(super) fn write_close_frame(self, control: &mut Vec<u8>) {
-        close_frame(self.status(), &self.to_string(), control);
     }
 }
 

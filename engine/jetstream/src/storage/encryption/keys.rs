@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::{aead, hmac};
 
-use super::keystream::StreamCipher;
 use natsfleet_driver::sys::lock;
 
 /// Number of failed files that are remembered, so that each is reported once.
@@ -20,6 +19,13 @@ pub(super) enum Cipher {
     Unauthenticated(StreamCipher),
     /// Stored format 3.
     Authenticated(&'static aead::Algorithm),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StreamCipher {
+    ChaCha20,
+    /// AES-256 in counter mode.
+    Aes256,
 }
 
 /// A data key and its cipher.

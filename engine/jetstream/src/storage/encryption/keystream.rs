@@ -21,7 +21,7 @@ use chacha20::ChaCha20;
 use ctr::Ctr64BE;
 use natsfleet_driver::sys::fill_random;
 
-use super::keys::{Cipher, Key};
+use super::keys::{Cipher, Key, StreamCipher};
 use super::read_full;
 
 pub(super) const HEADER_BYTES: u64 = 64;
@@ -30,13 +30,6 @@ const MAGIC: &[u8; 8] = b"nfsecret";
 const CHUNK_BYTES: usize = 1 << 20;
 /// Granularity at which reads skip unwritten regions.
 const PAGE_BYTES: usize = 4096;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StreamCipher {
-    ChaCha20,
-    /// AES-256 in counter mode.
-    Aes256,
-}
 
 /// The cipher and derived key of one file.
 pub(super) struct Keystream {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use natsfleet_streams::wal::SegmentChange;
 
 use super::{list_segments, WalDir};
-use crate::storage::block_files::{create_directory, sync_directory};
+use crate::storage::file_system::{create_directory, sync_directory};
 use crate::storage::fingerprint::{is_linked, Fingerprint};
 
 /// What is known of a segment's file.

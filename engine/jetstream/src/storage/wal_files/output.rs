@@ -1,4 +1,4 @@
-//! Writes to the active WAL segment, with direct I/O where the file system supports it.
+//! Writes the WAL's files. The active segment gets direct I/O where the file system supports it.
 //!
 //! The WAL is rarely read back. Bypassing the page cache saves allocating a page for every 4 KiB, and the writeback
 //! work in each fsync.
@@ -15,10 +15,13 @@ use natsfleet_streams::wal::{Part, PayloadFile};
 use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
 use rustix::io::Errno;
 
-use super::payloads;
+use crate::storage::background::start_writeback;
+use crate::storage::file_system::FILE_MODE;
 
 /// Alignment of the offset, length and memory of a direct write.
 pub(super) const BLOCK_BYTES: usize = 4096;
+/// The disk writes one piece of a payload file while the next is copied to the page cache.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// Bytes that start at an aligned address.
 #[derive(Debug)]
@@ -75,7 +78,7 @@ impl Operation {
                 let bytes = AlignedBytes::new(parts.iter().map(|part| part.as_slice()), length);
                 write(&file, position, bytes.as_slice()).map(|()| None)
             }
-            Self::WritePayloads { directory, files } => payloads::write_files(&directory, &files).map(|()| None),
+            Self::WritePayloads { directory, files } => write_payload_files(&directory, &files).map(|()| None),
             Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
             Self::SyncAll(file) => file.sync_all().map(|()| None),
         }
@@ -112,6 +115,21 @@ fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
         }
         written => written,
     }
+}
+
+/// Creates payload files and makes their content durable. They go through the page cache, where consumers then find them.
+fn write_payload_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()> {
+    let mut written = Vec::new();
+    for PayloadFile { name, content } in files {
+        let file =
+            OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
+        for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
+            file.write_all_at(piece, offset)?;
+            start_writeback(&file, offset..offset + piece.len() as u64);
+        }
+        written.push(file);
+    }
+    written.iter().try_for_each(File::sync_data)
 }
 
 fn keep(part: &Part<'_>) -> Arc<Vec<u8>> {

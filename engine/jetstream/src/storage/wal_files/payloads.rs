@@ -1,9 +1,9 @@
 //! The payload files in the WAL's directory (ADR-0053).
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,11 +12,8 @@ use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::PayloadFile;
 
 use super::output::Operation;
-use super::{WalDir, FILE_MODE};
-use crate::storage::background::start_writeback;
+use super::WalDir;
 
-/// The disk writes one piece of a file while the next is copied to the page cache.
-const PIECE_BYTES: usize = 1 << 20;
 /// A payload file needs a descriptor and space that are not reserved. After a failure, the WAL does without for this long.
 const PAUSE: Duration = Duration::from_secs(60);
 
@@ -54,21 +51,6 @@ impl Payloads {
     pub(super) fn lacks_file(&self, directory: &Path, segment: u64) -> bool {
         self.files_of(segment).any(|name| directory.join(name.to_string()).try_exists().is_ok_and(|exists| !exists))
     }
-}
-
-/// Creates the files and makes their content durable. They go through the page cache, where consumers then find them.
-pub(super) fn write_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()> {
-    let mut written = Vec::new();
-    for PayloadFile { name, content } in files {
-        let file =
-            OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
-        for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
-            file.write_all_at(piece, offset)?;
-            start_writeback(&file, offset..offset + piece.len() as u64);
-        }
-        written.push(file);
-    }
-    written.iter().try_for_each(File::sync_data)
 }
 
 /// Fills `into` from `offset` of a payload file in `directory`.

@@ -8,11 +8,10 @@ mod resume;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::mqtt::codec::{reason, AckKind, PacketError, Version};
-use crate::mqtt::session::host::Host;
+use crate::mqtt::session::host::{Host, Token};
 use crate::mqtt::session::prepared::{Prepared, Source};
 use crate::mqtt::session::record::Record;
 use crate::mqtt::session::sharing::Sharing;
-use crate::mqtt::session::store::Token;
 use crate::mqtt::session::subscriptions::{Delivery, Subscriptions, Verdict};
 
 /// How often a congested connection is checked for room.
