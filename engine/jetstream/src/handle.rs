@@ -15,10 +15,10 @@ use crate::api_reads::AnsweredCounts;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::{Exchange, Request};
-use crate::interface::{Operation, StreamEvent, TierUsage};
+use crate::interface::{NodeConfig, Operation, StreamEvent, TierUsage};
 use crate::replicas::led_usage::LedUsage;
 use crate::storage::stall::StallGauge;
-use crate::worker::{NodeConfig, StreamWorker};
+use crate::worker::StreamWorker;
 
 /// A handle to the streams of this process.
 pub struct Streams {

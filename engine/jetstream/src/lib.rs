@@ -20,4 +20,3 @@ pub mod storage;
 mod worker;
 
 pub use handle::Streams;
-pub use worker::NodeConfig;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use natsfleet_core::engine::Engine;
 use natsfleet_core::role_link::stream_input::Record;
+use natsfleet_jetstream::interface::NodeConfig;
 use natsfleet_jetstream::storage::encryption::Keys;
-use natsfleet_jetstream::{NodeConfig, Streams};
+use natsfleet_jetstream::Streams;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

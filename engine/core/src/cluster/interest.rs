@@ -48,3 +48,12 @@ pub(crate) fn split_interest(key: &[u8]) -> (&[u8], Option<&[u8]>) {
         Some(gap) => (key.get(..gap).unwrap_or(&[]), key.get(gap + 1..)),
     }
 }
+
+/// Returns true for the reply subject of an auth callout request, to which the control plane appends a random suffix.
+///
+/// These are the control plane's only interest outside the system account that other servers need, because the service
+/// may be connected to any of them.
+#[inline]
+pub(crate) fn is_callout_inbox(subject: &[u8]) -> bool {
+    subject.starts_with(b"$SYS._INBOX.AUTH")
+}

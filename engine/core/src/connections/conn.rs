@@ -6,7 +6,6 @@ use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
-use crate::connections::link_trace::LinkTrace;
 use crate::connections::unanswered::Unanswered;
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
@@ -29,6 +28,25 @@ pub(crate) struct LeafnodeState {
     pub site: u32,
     /// Interest counts advertised to the peer, keyed by `subject` or `subject queue`.
     pub advertised: BytesMap<u32>,
+}
+
+/// The message trace that the other end of a role link announced last.
+#[derive(Debug, Default)]
+pub(crate) struct LinkTrace {
+    pub id: u64,
+    pub trace_only: bool,
+    pub is_passive: bool,
+    /// The next message belongs to this trace.
+    pub is_announced: bool,
+    /// Hop numbers used so far. Service imports can send several messages of one trace over the link.
+    pub hops: u32,
+}
+
+impl LinkTrace {
+    pub(crate) fn announce(&mut self, id: u64, trace_only: bool, is_passive: bool) {
+        *self =
+            Self { id, trace_only, is_passive, is_announced: true, hops: if id == self.id { self.hops } else { 0 } };
+    }
 }
 
 /// State of one connection.

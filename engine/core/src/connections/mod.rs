@@ -2,7 +2,6 @@
 
 mod admission;
 mod anonymous_connect;
-mod api_window;
 mod blocked;
 mod conn;
 mod deferred_interest;
@@ -10,7 +9,6 @@ mod gateway_state;
 mod identity;
 mod invariants;
 mod last_match;
-mod link_trace;
 mod output;
 mod permissions;
 mod protocol_trace;

@@ -17,7 +17,6 @@ mod api_requests;
 mod claims;
 mod client_input;
 mod connections;
-mod gateway_switch;
 mod gateways;
 mod holds;
 mod invariants;

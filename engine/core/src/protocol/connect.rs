@@ -1,4 +1,4 @@
-//! Fast-path parser for the CONNECT of an anonymous client.
+//! The options of CONNECT, and a fast-path parser for the CONNECT of an anonymous client.
 //!
 //! `parse` returns `None` for credentials, unexpected fields or types, and invalid option combinations. The control
 //! plane handles those, so the fallback costs time but never bypasses authentication.
@@ -8,7 +8,28 @@ use std::fmt;
 
 use serde::de::{self, Deserializer as _, IgnoredAny, MapAccess, Visitor};
 
-use crate::protocol::connect_options::ConnectOptions;
+/// Protocol options from a client's CONNECT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConnectOptions {
+    // The remaining fields are optional in Python.
+    /// Acknowledge each accepted operation with `+OK`.
+    pub verbose: bool,
+    /// Validate publish subjects.
+    pub pedantic: bool,
+    /// Deliver the client's own messages to its subscriptions.
+    pub echo: bool,
+    /// Headers may be sent and received.
+    pub headers: bool,
+    /// Reply with status 503 to requests that have no subscribers.
+    pub no_responders: bool,
+}
+
+impl Default for ConnectOptions {
+    /// Returns the options of a client that never sends CONNECT.
+    fn default() -> Self {
+        Self { verbose: true, pedantic: true, echo: true, headers: false, no_responders: false }
+    }
+}
 
 /// The CONNECT fields of an anonymous client.
 #[derive(Debug, PartialEq)]

@@ -6,7 +6,6 @@
 mod bucket;
 mod meter;
 mod pace;
-mod pings;
 mod sharing;
 
 use std::cmp::Reverse;

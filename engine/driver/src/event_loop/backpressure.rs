@@ -13,6 +13,10 @@ use crate::net::socket::Socket;
 const HOLD_NS: u64 = 1_000_000;
 /// Minimum read size that can trigger a hold.
 const INPUT_MIN: usize = 64 << 10;
+/// How long a publisher stalls when a receiver is nearly full.
+const STALL_NS: u64 = 10_000_000;
+/// Input size per `STALL_NS` of stall time.
+const STALL_UNIT_BYTES: u64 = 64 << 10;
 
 /// A held publisher and the receiver that it waits for.
 #[derive(Debug, Clone, Copy)]
@@ -98,6 +102,11 @@ impl EventLoop {
             self.backpressure.held.retain(|held| held.until_ns > now_ns);
         }
     }
+}
+
+/// Returns the stall time for `input` bytes sent to a nearly full receiver.
+pub(super) fn stall_ns(input: usize) -> u64 {
+    STALL_NS * (input as u64).div_ceil(STALL_UNIT_BYTES)
 }
 
 #[cfg(test)]

@@ -7,9 +7,12 @@ use natsfleet_core::protocol::errors::CloseReason;
 use crate::event_loop::EventLoop;
 use crate::net::input_blocks::Input;
 use crate::net::socket::Phase;
-use crate::net::timeouts::{CLOSE_FLUSH_NS, LINGER_NS};
 use crate::sys::{discard, shutdown_write};
 use crate::transport::layers::Disconnect;
+
+/// How long a closing connection may take to flush its output, and then to linger.
+const CLOSE_FLUSH_NS: u64 = 1_000_000_000;
+const LINGER_NS: u64 = 500_000_000;
 
 impl EventLoop {
     /// Advances the teardown of a connection that the core has closed.

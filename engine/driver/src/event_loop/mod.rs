@@ -31,7 +31,7 @@ use natsfleet_core::transport::outbuf::BORROW_MIN;
 use natsfleet_core::transport::s2::CompressionMode;
 
 use self::accept::LISTENER_TOKEN_BASE;
-use self::backpressure::Backpressure;
+use self::backpressure::{stall_ns, Backpressure};
 use self::flush::Offload;
 use self::shared::Shared;
 pub use self::sharing::{SharedLoop, Watch};
@@ -43,7 +43,6 @@ use crate::net::input_blocks::{BlockPool, CompletedRead, Input, BLOCK_BYTES};
 use crate::net::io_pool::IoPool;
 use crate::net::listener::Listener;
 use crate::net::socket::{Phase, Socket};
-use crate::net::timeouts::stall_ns;
 use crate::steps::Activity;
 use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
 use crate::transport::layers::{CodecScratch, Layers};

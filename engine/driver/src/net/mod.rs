@@ -5,4 +5,3 @@ pub(crate) mod input_blocks;
 pub(crate) mod io_pool;
 pub(crate) mod listener;
 pub(crate) mod socket;
-pub(crate) mod timeouts;

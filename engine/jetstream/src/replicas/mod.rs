@@ -1,8 +1,6 @@
 //! This node's stream replicas, and the path of their entries into the log.
 
 pub(crate) mod archives;
-mod batch_quota;
-pub(crate) mod block_planner;
 pub(crate) mod buffer_pool;
 pub(crate) mod direct_gets;
 pub(crate) mod led_usage;

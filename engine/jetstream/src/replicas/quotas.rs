@@ -1,13 +1,13 @@
-//! JetStream storage quotas per account and per server.
+//! JetStream storage quotas per account and per server, and the node's limits on open batches.
 //!
 //! An account's quota covers its streams on all nodes. A stream with a local replica counts with that replica's size,
 //! and any other with the size that its leader last reported.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::api::LimitUse;
-use natsfleet_streams::stream::{ApiError, Storage};
+use natsfleet_streams::stream::{ApiError, BatchLimits, OpenBatches, Storage};
 
 use crate::interface::{QuotaUse, StorageLimits, StoredBytes, StreamUsage};
 use crate::replicas::led_usage::LedUsage;
@@ -239,6 +239,32 @@ impl Quotas {
             return Some(ApiError::from(ErrorCode::AccountLimitsExceeded));
         }
         is_exceeded(&self.server).then(|| ApiError::from(ErrorCode::InsufficientResources))
+    }
+}
+
+/// Counts the open batches of the streams that this node leads.
+#[derive(Debug, Default)]
+pub(crate) struct BatchQuota {
+    pub(crate) limits: BatchLimits,
+    total: OpenBatches,
+    by_group: BTreeMap<u32, OpenBatches>,
+}
+
+impl BatchQuota {
+    pub(crate) fn record(&mut self, group: u32, open: OpenBatches) {
+        let others = self.outside(group);
+        self.total = OpenBatches { atomic: others.atomic + open.atomic, fast: others.fast + open.fast };
+        if open == OpenBatches::default() {
+            self.by_group.remove(&group);
+        } else {
+            self.by_group.insert(group, open);
+        }
+    }
+
+    /// Counts the batches of all other streams.
+    pub(crate) fn outside(&self, group: u32) -> OpenBatches {
+        let own = self.by_group.get(&group).copied().unwrap_or_default();
+        OpenBatches { atomic: self.total.atomic - own.atomic, fast: self.total.fast - own.fast }
     }
 }
 

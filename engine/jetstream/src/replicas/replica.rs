@@ -8,8 +8,8 @@ use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::{Dependency, Effects, Stream};
 
+use crate::storage::background::drop_later;
 use crate::storage::block_files::StreamFiles;
-use crate::storage::disposal::drop_later;
 use crate::storage::wal::Raft;
 use natsfleet_streams::api::Command;
 

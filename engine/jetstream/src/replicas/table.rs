@@ -28,16 +28,15 @@ use crate::exchange::events::{unavailable, EventQueue};
 use crate::exchange::Exchange;
 use crate::interface::StreamEvent;
 use crate::interface::{OperationReply, QuotaUse, Reply, StorageLimits, StreamUsage, SurveyStep};
-use crate::replicas::batch_quota::BatchQuota;
 use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::memory_budget::MemoryBudget;
-use crate::replicas::quotas::Quotas;
+use crate::replicas::quotas::{BatchQuota, Quotas};
 use crate::replicas::replica::Replica;
 use crate::replicas::responses::Responses;
 use crate::replicas::tasks::{Apply, Deliver, Entry};
 use crate::replicas::workers::{Loan, Share, Task, Workers};
+use crate::storage::background::drop_later;
 use crate::storage::block_files::StreamFiles;
-use crate::storage::disposal::drop_later;
 use crate::storage::wal::Raft;
 
 /// The streams and consumers that one step of the survey visits.

@@ -15,10 +15,9 @@ use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
-use crate::storage::background::Pending;
+use crate::storage::background::{drop_later, Pending};
 use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
-use crate::storage::disposal::drop_later;
 use crate::storage::reserve::{DiskSize, DISK_FULL};
 use crate::storage::wal::Raft;
 

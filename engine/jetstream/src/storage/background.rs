@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
 
 use super::task_pool::TaskPool;
 use natsfleet_driver::sys::lock;
@@ -23,7 +23,7 @@ const LOAD_THREADS: usize = 4;
 /// On a busy CPU, replaying a backlog yields to live traffic.
 const LOAD_NICE: i32 = 15;
 /// So do checkpoints, rewrites and the freeing of memory, but less, because a stream waits for an overdue checkpoint.
-pub(super) const HOUSEKEEPING_NICE: i32 = 5;
+const HOUSEKEEPING_NICE: i32 = 5;
 /// The interval at which the worker checks whether a load that it waits for has ended.
 pub(crate) const LOAD_POLL_NS: u64 = 100_000;
 /// Further writeback requests are dropped. The checkpoint's fsync covers them.
@@ -169,4 +169,18 @@ impl Background {
             LoadPriority::High => self.urgent_loads.spawn(read),
         }
     }
+}
+
+/// Frees memory, because dropping a large stream takes millions of calls to the allocator. It belongs to the process, as
+/// the allocator does.
+static FREEING_THREAD: LazyLock<TaskPool> = LazyLock::new(|| TaskPool::new("nf-free", 1).with_nice(HOUSEKEEPING_NICE));
+
+/// Drops `value` on a thread of its own.
+pub(crate) fn drop_later(value: impl Send + 'static) {
+    FREEING_THREAD.spawn(move || drop(value));
+}
+
+/// Returns free memory to the kernel, once the values passed to `drop_later` so far are dropped.
+pub(crate) fn trim_later() {
+    FREEING_THREAD.spawn(natsfleet_driver::allocator::trim);
 }

@@ -14,8 +14,7 @@ use natsfleet_streams::store::{
     BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, MemoryBlocks, Rewrite, StorageError,
 };
 
-use super::background::{Background, Pending};
-use super::disposal::drop_later;
+use super::background::{drop_later, Background, Pending};
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;

@@ -4,7 +4,6 @@ pub(crate) mod background;
 pub(crate) mod block_files;
 pub(crate) mod checkpoint_files;
 pub(crate) mod directories;
-pub(crate) mod disposal;
 pub mod encryption;
 mod erase_journal;
 pub(crate) mod failures;

@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::entry;
-use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
+use natsfleet_streams::raft::{
+    CommittedEntry, Notice, PayloadPlan, PayloadPlanner, Ready, Role, SnapshotEvent, UnappliedEntry,
+};
+use natsfleet_streams::stream::PlanLimits;
 
 use crate::exchange::events::unavailable;
 use crate::interface::RoleName;
 use crate::interface::{Incident, IncidentKind};
 use crate::interface::{OperationReply, Reply, StreamEvent};
-use crate::replicas::block_planner::BlockPlanner;
+use crate::replicas::table::Replicas;
 use crate::replicas::tasks::{Apply, Entry};
 use crate::replication::{catch_up, status};
 use crate::storage::wal::{describe_corruption, META};
@@ -19,6 +22,9 @@ use crate::worker::StreamWorker;
 
 /// The worker blocks on a write that takes longer. Its heartbeats then stop, and other nodes take over its groups.
 const STALL_MAX: Duration = Duration::from_secs(5);
+/// A stream adds this much to one write only if its publishers are faster than the disk. Compaction leaves a block of this
+/// size alone.
+const PLAN_LIMITS: PlanLimits = PlanLimits { file_bytes_min: 2 << 20, message_bytes_min: 4 << 10 };
 
 impl StreamWorker {
     /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
@@ -236,5 +242,27 @@ impl StreamWorker {
             Role::NonMember => RoleName::NonMember,
         };
         self.events.push([StreamEvent::RoleChanged { group, role, leader, term: self.raft.term(group) }]);
+    }
+}
+
+/// Decides when a WAL write puts payloads into files that become the streams' blocks (ADR-0053), by asking each stream.
+struct BlockPlanner<'a> {
+    replicas: &'a mut Replicas,
+    /// The stored format and the free disk space allow payload files.
+    is_enabled: bool,
+}
+
+impl PayloadPlanner for BlockPlanner<'_> {
+    fn bytes_min(&self) -> usize {
+        if self.is_enabled {
+            PLAN_LIMITS.file_bytes_min
+        } else {
+            usize::MAX
+        }
+    }
+
+    fn plan(&mut self, group: u32, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
+        let replica = self.replicas.get_mut(group).filter(|replica| !replica.is_stopped());
+        replica.map_or_else(Vec::new, |replica| replica.stream_mut().plan_blocks(entries, PLAN_LIMITS))
     }
 }

@@ -13,9 +13,8 @@ use natsfleet_streams::stream::{Stream, StreamSetup};
 use crate::interface::OperationReply;
 use crate::replicas::replica::{Replica, Unproposed};
 use crate::replication::snapshot_transfer::{import_chunk, Stored, CHUNK_BYTES};
-use crate::storage::background::Pending;
+use crate::storage::background::{drop_later, Pending};
 use crate::storage::block_files::{BlockFiles, StreamFiles};
-use crate::storage::disposal::drop_later;
 use crate::worker::requests::store_failed;
 use crate::worker::StreamWorker;
 

@@ -19,9 +19,9 @@ use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::replication::snapshot_transfer;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
+use crate::storage::background::drop_later;
 use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
-use crate::storage::disposal::drop_later;
 use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;

@@ -8,8 +8,8 @@
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
 
+mod admission;
 mod commit;
-mod config;
 mod conversion;
 mod damage;
 mod file_checks;
@@ -18,26 +18,23 @@ mod opening;
 mod requests;
 #[cfg(test)]
 mod tests;
-mod tracing;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_core::role_link::stream_input;
 use natsfleet_core::role_link::stream_input::TRACED_PUBLISH;
 use natsfleet_driver::steps::Activity;
-use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
-use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
+use natsfleet_streams::stream::{ApiError, InboundKind};
 
-pub use self::config::NodeConfig;
 use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
+use crate::interface::NodeConfig;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
@@ -47,7 +44,6 @@ use crate::replicas::archives::Archives;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
-use crate::replicas::quotas::Writer;
 use crate::replicas::read_barriers::ReadBarriers;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
@@ -58,7 +54,7 @@ use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::directories::StreamDirs;
 use crate::storage::manifest::Manifest;
-use crate::storage::reserve::{Reserve, DISK_FULL};
+use crate::storage::reserve::Reserve;
 use crate::storage::stall::{StallGauge, StallTimer};
 use crate::storage::stamp::Stamp;
 use crate::storage::wal::{Raft, WalSize, META};
@@ -72,8 +68,6 @@ use natsfleet_driver::StreamExchange;
 
 /// Retry interval for deferred work.
 const RETRY_NS: u64 = 500_000_000;
-/// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
-const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// The coordinator of the stream worker thread.
 pub(crate) struct StreamWorker {
@@ -238,7 +232,7 @@ impl StreamWorker {
                 std::thread::yield_now();
             }
             if self.replicas.memory_budget().take_shrunk() {
-                crate::storage::disposal::trim_later();
+                crate::storage::background::trim_later();
             }
         }
         if self.state == State::Stopping {
@@ -353,57 +347,6 @@ impl StreamWorker {
         }
     }
 
-    fn publish(&mut self, group: u32, batch: &[u8]) {
-        let _step = Activity::Publish.enter_for(group);
-        // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
-        if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
-            let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
-            if !admitted.is_empty() {
-                self.propose_publishes(group, admitted);
-            }
-            return self.reject_unless_freeing(group, refused, &rejection);
-        }
-        self.propose_publishes(group, batch);
-    }
-
-    /// Rejects publishes, except for the markers with which clients delete keys and objects in a full account.
-    #[cold]
-    fn reject_unless_freeing(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
-        let Some(replica) = self.replicas.get(group).filter(|_| rejection.is(ErrorCode::AccountLimitsExceeded)) else {
-            return self.replicas.reject_publishes(group, batch, rejection);
-        };
-        let (mut markers, mut others) = (Vec::new(), Vec::new());
-        for record @ stream_input::Record { subject, headers, payload, .. } in stream_input::records(batch) {
-            let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
-            record.push(if replica.stream().frees_space(&message) { &mut markers } else { &mut others });
-        }
-        self.replicas.reject_publishes(group, &others, rejection);
-        if !markers.is_empty() {
-            self.propose_publishes(group, &markers);
-        }
-    }
-
-    /// Returns the length of the first messages of a batch that the stream can accept.
-    #[cold]
-    fn admit_by_message(&mut self, group: u32, batch: &[u8]) -> usize {
-        let (mut rest, mut admitted, mut bytes) = (batch, 0, 0);
-        while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
-            bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
-            if self.check_publish(group, bytes + self.raft.buffered_bytes(group) as u64).is_some() {
-                break;
-            }
-            admitted = batch.len() - rest.len();
-        }
-        admitted
-    }
-
-    fn propose_publishes(&mut self, group: u32, batch: &[u8]) {
-        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
-        if is_entry_full {
-            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
-        }
-    }
-
     /// Runs the stream timers. Scheduled messages wait while their stream would reject a publish.
     fn tick_streams(&mut self) {
         let _step = Activity::Timers.enter();
@@ -417,79 +360,6 @@ impl StreamWorker {
                     .warn(format!("the schedules of stream {} are delayed: {description}", stream.setup().name)),
             });
         }
-    }
-
-    /// Dead letters need the same space and quota as publishes. Receipts need none.
-    fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
-        let now_ns = self.clock.wall_ns();
-        for stream_input::Record { payload, .. } in stream_input::records(batch) {
-            let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
-            let mut admitted = payload;
-            if rejection.as_ref().and_then(Option::as_ref).is_some_and(|error| !error.is(ErrorCode::StoreFailed)) {
-                // The origin may share the quota, and frees its part only as letters are stored.
-                let fits = |part: &&[u8]| self.check_publish(group, part.len() as u64).is_none();
-                if let Some(part) = dead_letter_prefixes(payload).take_while(fits).last() {
-                    (admitted, rejection) = (part, None);
-                }
-            }
-            let message = InboundMessage { payload: admitted, ..InboundMessage::default() };
-            self.replicas.update(group, |stream, out| match rejection.flatten() {
-                Some(error) => stream.reject_dead_letters(payload, &error, out),
-                None => stream.handle_inbound(InboundKind::DeadLetter, message, now_ns, out),
-            });
-        }
-    }
-
-    fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
-        self.check_write(group, bytes, Writer::Publisher)
-    }
-
-    /// Returns an error if the stream cannot accept `bytes` of messages now.
-    fn check_write(&mut self, group: u32, bytes: u64, writer: Writer) -> Option<ApiError> {
-        let replica = self.replicas.get(group).filter(|replica| replica.is_leader())?;
-        // The remaining WAL space is reserved for acks and for operations that free space.
-        let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
-        let stall = (replica.stream().backlog_bytes() > BACKLOG_BYTES_MAX).then(|| replica.stream().stall()).flatten();
-        let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
-        let fault = fault.or(stall.map(|cause| cause.to_string()));
-        let (account, config) = (replica.stream().setup().account, replica.stream().config());
-        let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
-        let waiting = (replica.queued_bytes() + replica.stream().backlog_bytes()) as u64;
-        let mut rejection =
-            self.replicas.quotas().check(account, config.num_replicas, storage, bytes + waiting, writer);
-        if rejection.is_none() && storage == Storage::Memory {
-            let unapplied = waiting + self.raft.buffered_bytes(group) as u64;
-            rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
-        }
-        if rejection.is_some() || bypasses_wal {
-            return rejection;
-        }
-        let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
-        let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
-        if !has_space && !lacks_quorum {
-            self.transfers.start(&self.raft, &mut self.replicas, group, 0);
-        }
-        fault
-            .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))
-            .map(|reason| ApiError::new(ErrorCode::StoreFailed, reason))
-    }
-
-    /// Passes deliveries to a mirror or source, as far as there is space for them.
-    fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
-        let _step = Activity::Publish.enter_for(tag >> stream_input::KIND_BITS);
-        let group = tag >> stream_input::KIND_BITS;
-        let Some(error) = self.check_publish(group, batch.len() as u64) else {
-            return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
-        };
-        // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
-        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
-        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
-        let is_quota = !error.is(ErrorCode::StoreFailed);
-        let end =
-            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
-        let (admitted, rejected) = batch.split_at(end);
-        self.replicas.handle_inbound(InboundKind::Sourced, tag, admitted);
-        self.replicas.reject_sourced(group, rejected, &error);
     }
 
     /// Returns when `run_maintenance` next has work.

@@ -28,11 +28,13 @@ use natsfleet_streams::entry::EntryBuilder;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::stream::{Effects, InboundKind};
 
-use super::{NodeConfig, StreamWorker};
+use super::StreamWorker;
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::{Exchange, Request};
-use crate::interface::{Incident, IncidentKind, Operation, OperationReply, Placement, Reply, RoleName, StreamEvent};
+use crate::interface::{
+    Incident, IncidentKind, NodeConfig, Operation, OperationReply, Placement, Reply, RoleName, StreamEvent,
+};
 use crate::storage::encryption::{DataKey, Keys};
 
 /// Simulated time per step, and the number of steps after which a wait fails.

@@ -4,7 +4,6 @@
 //! headers and payload.
 
 mod file_store;
-mod large_consumers;
 mod sequences;
 mod transfer;
 
@@ -12,8 +11,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub use file_store::{FileStoreReader, Malformed};
-pub use large_consumers::split_consumer;
 pub use sequences::Sequences;
+pub use transfer::split_consumer;
 pub(crate) use transfer::{propose_entries, push_entries};
 
 use crate::api::SequenceRange;

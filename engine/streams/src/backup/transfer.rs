@@ -1,9 +1,15 @@
-//! Reads messages for a backup, and loads those of a restore or an import.
+//! Reads messages for a backup, and loads the messages and consumers of a restore or an import.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use super::{next_message, push_entry};
-use crate::api::Effects;
+use crate::api::{ConsumerState, Effects};
 use crate::sourcing::SourcedMessage;
 use crate::store::{BlockStorage, Step, Store, Unreadable, MESSAGE_WORK};
+
+/// A part of so many pending messages takes about 120 KiB.
+const PART_MESSAGES: usize = 2048;
 
 /// Appends messages `from..=to` until `out` holds about `bytes` or the step ends. Returns the next sequence, or 0 when
 /// done. After an error, `out` holds the messages before the unreadable one.
@@ -36,4 +42,19 @@ pub(crate) fn propose_entries(entries: &[u8], out: &mut Effects) -> usize {
         rest = after;
     }
     entries.len() - rest.len()
+}
+
+#[derive(Deserialize)]
+struct SavedConsumer<'a> {
+    #[serde(borrow)]
+    config: &'a RawValue,
+    state: ConsumerState,
+}
+
+/// Splits a consumer of a backup, so that neither one log entry nor one step has all of its pending messages (ADR-0062).
+/// Takes its JSON. Returns that of its configuration, and then of each part of its position.
+pub fn split_consumer(json: &[u8]) -> serde_json::Result<Vec<Vec<u8>>> {
+    let SavedConsumer { config, state } = serde_json::from_slice(json)?;
+    let parts = state.split(PART_MESSAGES).into_iter().map(|part| serde_json::to_vec(&part));
+    std::iter::once(Ok(config.get().into())).chain(parts).collect()
 }

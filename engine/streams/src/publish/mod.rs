@@ -4,16 +4,13 @@ mod admission;
 mod atomic_batch;
 mod batch_limits;
 mod counters;
-mod dead_letter;
 mod dedupe;
-mod dry_run;
 mod fast_batch;
 mod format1;
 mod ingest;
 mod pub_ack;
 mod reads;
 mod records;
-mod refusals;
 mod republish;
 mod schedules;
 mod validation;
@@ -45,6 +42,14 @@ use records::PublisherRecord;
 pub(crate) use admission::RECORD_BYTES_MAX;
 pub(crate) use counters::BigInt;
 pub(crate) use validation::{check_discard_new, removed_by_marker, StagedTotals};
+
+/// What would happen to a message that is published now, outside a batch.
+pub(crate) struct DryRun {
+    /// The subject after the stream's transform.
+    pub(crate) subject: Vec<u8>,
+    pub(crate) is_duplicate: bool,
+    pub(crate) rejection: Option<ApiError>,
+}
 
 /// The protocol with publishing clients: the subject transform, open batches and responses.
 #[derive(Debug, Default)]
@@ -236,5 +241,24 @@ impl Publisher {
             ingest.zones.restore(rest)?;
         }
         Some(())
+    }
+
+    /// Checks a publish without storing it, for message traces.
+    pub(crate) fn dry_run(
+        &self,
+        inbound: &InboundMessage<'_>,
+        ingest: &Ingest,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) -> DryRun {
+        let mut subject = inbound.subject.to_vec();
+        if let Some(transform) = self.transform.as_ref().filter(|transform| transform.matches(inbound.subject)) {
+            let mut rng = Rng::new(contents.store().totals().last_seq);
+            transform.apply(inbound.subject, &mut |bound| rng.below(bound), &mut subject);
+        }
+        let message = &InboundMessage { subject: &subject, ..*inbound };
+        let headers = &PublishHeaders::parse_as(message.headers, ctx.format);
+        let admission = Candidate { message, headers, staged: None }.admit(ingest, contents, ctx);
+        DryRun { is_duplicate: matches!(admission, Ok(Admission::Duplicate(_))), rejection: admission.err(), subject }
     }
 }

@@ -1,10 +1,13 @@
 //! Responses to publishers.
 
-use super::refusals::count_refusal;
-use crate::api::{ApiError, StreamConfig, StreamContext};
+use natsfleet_core::protocol::error_codes::ErrorCode;
+
+use crate::api::{ApiError, RefusedPublishes, StreamConfig, StreamContext};
 use crate::encoding::headers::PublishHeaders;
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};
+
+const SUBJECT_BYTES_MAX: usize = 200;
 
 /// The outcome of a publish that was not rejected.
 pub(super) enum PublishOutcome {
@@ -112,4 +115,20 @@ pub(crate) fn send_rejection(inbound: &InboundMessage<'_>, error: &ApiError, ctx
     let error = format!(r#"{{"code":{code},"err_code":{err_code},"description":{description}}}"#);
     let body = format!(r#"{{"error":{error},"stream":{stream},"seq":0}}"#);
     ctx.out.send(ctx.address(), inbound.reply, b"", b"", body.as_bytes());
+}
+
+/// Counts a rejected publish until the next survey. Many causes share the code `StoreFailed`, so the first word of the
+/// description tells them apart.
+#[cold]
+pub(super) fn count_refusal(refused: &mut Vec<RefusedPublishes>, error: &ApiError, subject: &[u8]) {
+    fn kind(error: &ApiError) -> (u16, Option<&str>) {
+        (error.err_code, error.description.split(' ').next().filter(|_| error.is(ErrorCode::StoreFailed)))
+    }
+    match refused.iter_mut().find(|each| kind(&each.error) == kind(error)) {
+        Some(each) => each.count += 1,
+        None => {
+            let subject = String::from_utf8_lossy(subject.get(..SUBJECT_BYTES_MAX).unwrap_or(subject)).into_owned();
+            refused.push(RefusedPublishes { error: error.clone(), count: 1, subject });
+        }
+    }
 }

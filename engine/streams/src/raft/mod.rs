@@ -39,7 +39,6 @@ mod log;
 mod membership;
 mod message;
 mod multi;
-mod pause;
 mod payload_files;
 mod persistence;
 mod progress;

@@ -17,7 +17,7 @@ use super::payload_files::UnappliedEntry;
 use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
 use super::retention::Retention;
-use super::timers::Timers;
+use super::timers::{Pauses, Timers};
 use super::transport::{LivenessChange, Nodes};
 use super::types::{
     FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, RecoveredGroup, Role,
@@ -47,7 +47,7 @@ pub struct MultiRaft<F> {
     /// A group was added, removed or reconfigured, so the set of peer nodes may have changed.
     pub(super) membership_changed: bool,
     ticked_ns: u64,
-    pauses: super::pause::Pauses,
+    pauses: Pauses,
     pub(super) pending_writes: super::ready::PendingWrites,
     pub(super) background: Background,
     pub(super) deferred: Deferred,
@@ -93,7 +93,7 @@ impl<F: WalFiles> MultiRaft<F> {
             due_ns: now_ns,
             membership_changed: false,
             ticked_ns: now_ns,
-            pauses: super::pause::Pauses::default(),
+            pauses: Pauses::default(),
             pending_writes: super::ready::PendingWrites::default(),
             background: Background::default(),
             deferred: Deferred::default(),

@@ -2,15 +2,11 @@
 
 mod deadlines;
 mod expiry;
-mod holds;
 mod limits;
-mod loading;
 mod policy;
 mod removals;
 
 use std::collections::VecDeque;
-
-pub(crate) use loading::Loading;
 
 use crate::api::{Notification, NotificationKind};
 use crate::api::{Retention, StreamContext, StreamSetup};
@@ -22,7 +18,7 @@ use crate::entry::InboundMessage;
 use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Halt, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
-use holds::Holds;
+use policy::Holds;
 use removals::Removal;
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.
@@ -46,6 +42,33 @@ pub(crate) struct Contents<B: BlockStorage> {
     step_work: u64,
     /// The messages that a work queue without consumers has lost to its limits since the last survey.
     pub(crate) unclaimed_losses: u64,
+}
+
+/// The progress of a restore. Always `Idle` in format 1.
+///
+/// Until a restore ends, a delete marker or a scheduled message would take the sequence of a message that is yet to be
+/// loaded, so the stream produces neither.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Loading {
+    #[default]
+    Idle = 0,
+    InBatch = 1,
+    BetweenBatches = 2,
+}
+
+impl Loading {
+    fn from_code(code: u8) -> Option<Self> {
+        [Self::Idle, Self::InBatch, Self::BetweenBatches].get(usize::from(code)).copied()
+    }
+
+    /// An empty batch ends the restore.
+    pub(crate) fn after_batch(self) -> Self {
+        match self {
+            Self::InBatch => Self::BetweenBatches,
+            Self::Idle | Self::BetweenBatches => Self::Idle,
+        }
+    }
 }
 
 /// Why a message is removed, as far as that matters to a consumer.

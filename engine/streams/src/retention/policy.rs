@@ -9,6 +9,7 @@
 //! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
 //! after `max_deliver` or a filter change. With `ack_policy: none`, delivery counts as the ack.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 
 use super::removals::{Release, Removal};
@@ -23,6 +24,36 @@ use crate::store::{BlockStorage, Step, Unfinished};
 const RELEASED_AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Checking whether a consumer needs a message or a subject.
 const CHECK_WORK: u64 = 8;
+
+/// The number of holds on each message. The outbox of dead letters rebuilds it from a checkpoint.
+///
+/// Holds keep work queue and interest retention from removing a message. Limits, purges and deletes ignore them.
+#[derive(Debug, Default)]
+pub(crate) struct Holds(BTreeMap<u64, u32>);
+
+impl Holds {
+    pub(crate) fn add(&mut self, seq: u64) {
+        *self.0.entry(seq).or_default() += 1;
+    }
+
+    pub(crate) fn remove(&mut self, seq: u64) {
+        if let Entry::Occupied(mut count) = self.0.entry(seq) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn contains(&self, seq: u64) -> bool {
+        self.0.contains_key(&seq)
+    }
+}
 
 /// Why a message is checked for removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 
 mod cron;
 mod index;
-mod pages;
 mod pattern;
 
 pub(crate) use index::{Firing, ScheduleIndex};

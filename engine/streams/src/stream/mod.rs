@@ -27,9 +27,7 @@ mod block_plans;
 mod checkpoint;
 mod command_records;
 mod commands;
-mod consumer_backups;
 mod consumer_commands;
-mod digest;
 mod dispatch;
 mod early_commands;
 mod environment;
@@ -58,9 +56,9 @@ pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
 pub use block_plans::PlanLimits;
 pub use checkpoint::{OpenError, OpenReport, StatePart};
-pub use digest::Digest;
 pub use dispatch::InboundKind;
 pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
+pub use log_progress::Digest;
 pub use publishing::DueSchedules;
 pub use reads::QueryAnswer;
 pub use survey::SurveyBudget;
@@ -186,7 +184,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Verifies a range of the messages from `from` on, and returns where the next one starts if there is any. What
     /// it finds shows in [`Stream::needs_repair`].
     pub fn verify(&mut self, from: u64) -> Option<u64> {
-        self.store_mut().scan(from, digest::RANGE_BYTES, |_| {}).next
+        self.store_mut().scan(from, log_progress::DIGEST_RANGE_BYTES, |_| {}).next
     }
 
     /// Returns the storage error for which publishes must currently be rejected, if any.

@@ -2,8 +2,7 @@
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
-use super::consumer_backups::ConsumerBackups;
-use super::reads::Lookup;
+use super::reads::{ConsumerBackups, Lookup};
 use super::Stream;
 use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StreamState};
 use crate::backup::{push_entries, Sequences};

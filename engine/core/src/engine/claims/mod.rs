@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released, WaitingMessage};
 use crate::connections::{Admission, Sub};
-use crate::engine::gateway_switch::LAST_FLUSH_ID;
+use crate::engine::gateways::LAST_FLUSH_ID;
 use crate::engine::Engine;
 use crate::protocol::claim::{Claim, GroupKey, API_CLAIM_SUBJECT};
 use crate::protocol::ConnKind;

@@ -3,7 +3,7 @@
 //! The low two bits of a tag select a literal or a copy with an 11-, 16- or 32-bit offset. An 11-bit offset of zero
 //! repeats the previous copy's offset.
 
-use super::error::S2Error;
+use super::S2Error;
 
 /// Copies and literals up to this size use one fixed-size move if the buffers have space.
 const STRIDE: usize = 16;

@@ -1,10 +1,9 @@
 //! Incremental decoder for concatenated S2 streams.
 
 use super::block::decode_block;
-use super::error::S2Error;
 use super::{
-    mask_crc, CHECKSUM_BYTES, CHUNK_PLAIN_BYTES_MAX, COMPRESSED, HEADER_BYTES, IDENTIFIER_TYPE, MAGIC, SKIPPABLE_FROM,
-    UNCOMPRESSED,
+    mask_crc, S2Error, CHECKSUM_BYTES, CHUNK_PLAIN_BYTES_MAX, COMPRESSED, HEADER_BYTES, IDENTIFIER_TYPE, MAGIC,
+    SKIPPABLE_FROM, UNCOMPRESSED,
 };
 
 /// Bytes by which a compressed block may exceed the maximum decoded size.

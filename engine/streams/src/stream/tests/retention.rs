@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{config, setup, Harness};
 use crate::store::MemoryBlocks;
-use crate::stream::digest::hash_content;
+use crate::stream::log_progress::hash_content;
 use crate::stream::{Effects, InboundKind, Stream};
 
 const ACK_WAIT_NS: i64 = 30_000_000_000;

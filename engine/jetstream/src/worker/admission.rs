@@ -1,0 +1,155 @@
+//! Admits publishes, dead letters and sourced messages to their streams, as far as space and quotas allow.
+
+use natsfleet_core::protocol::error_codes::ErrorCode;
+use natsfleet_core::role_link::stream_input::{self, records, Record};
+use natsfleet_core::role_link::trace::TraceContext;
+use natsfleet_driver::steps::Activity;
+use natsfleet_streams::entry::InboundMessage;
+use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
+
+use crate::replicas::quotas::Writer;
+use crate::storage::reserve::DISK_FULL;
+use crate::worker::StreamWorker;
+
+/// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
+impl StreamWorker {
+    pub(super) fn publish(&mut self, group: u32, batch: &[u8]) {
+        let _step = Activity::Publish.enter_for(group);
+        // The length of a batch is close to the stored size of its messages. Near a limit, each message is checked.
+        if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
+            let (admitted, refused) = batch.split_at(self.admit_by_message(group, batch));
+            if !admitted.is_empty() {
+                self.propose_publishes(group, admitted);
+            }
+            return self.reject_unless_freeing(group, refused, &rejection);
+        }
+        self.propose_publishes(group, batch);
+    }
+
+    pub(super) fn publish_traced(&mut self, group: u32, batch: &[u8]) {
+        for (trace, record) in records(batch).filter_map(TraceContext::detach) {
+            let Record { tag, subject, reply, headers, payload } = record;
+            let message = InboundMessage { tag, subject, reply, headers, payload };
+            let rejection = self.check_publish(group, record.bytes() as u64);
+            let accepted = self
+                .replicas
+                .update(group, |stream, out| stream.trace_publish(trace, &message, rejection.as_ref(), out));
+            if let Some(record) = accepted.flatten() {
+                self.publish(group, &record);
+            }
+        }
+    }
+
+    /// Rejects publishes, except for the markers with which clients delete keys and objects in a full account.
+    #[cold]
+    fn reject_unless_freeing(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
+        let Some(replica) = self.replicas.get(group).filter(|_| rejection.is(ErrorCode::AccountLimitsExceeded)) else {
+            return self.replicas.reject_publishes(group, batch, rejection);
+        };
+        let (mut markers, mut others) = (Vec::new(), Vec::new());
+        for record @ Record { subject, headers, payload, .. } in records(batch) {
+            let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
+            record.push(if replica.stream().frees_space(&message) { &mut markers } else { &mut others });
+        }
+        self.replicas.reject_publishes(group, &others, rejection);
+        if !markers.is_empty() {
+            self.propose_publishes(group, &markers);
+        }
+    }
+
+    /// Returns the length of the first messages of a batch that the stream can accept.
+    #[cold]
+    fn admit_by_message(&mut self, group: u32, batch: &[u8]) -> usize {
+        let (mut rest, mut admitted, mut bytes) = (batch, 0, 0);
+        while let Some((record, replica)) = stream_input::decode_record(&mut rest).zip(self.replicas.get(group)) {
+            bytes += replica.stream().message_size(record.subject.len(), record.headers.len(), record.payload.len());
+            if self.check_publish(group, bytes + self.raft.buffered_bytes(group) as u64).is_some() {
+                break;
+            }
+            admitted = batch.len() - rest.len();
+        }
+        admitted
+    }
+
+    fn propose_publishes(&mut self, group: u32, batch: &[u8]) {
+        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
+        if is_entry_full {
+            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        }
+    }
+
+    /// Dead letters need the same space and quota as publishes. Receipts need none.
+    pub(super) fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
+        let now_ns = self.clock.wall_ns();
+        for Record { payload, .. } in records(batch) {
+            let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
+            let mut admitted = payload;
+            if rejection.as_ref().and_then(Option::as_ref).is_some_and(|error| !error.is(ErrorCode::StoreFailed)) {
+                // The origin may share the quota, and frees its part only as letters are stored.
+                let fits = |part: &&[u8]| self.check_publish(group, part.len() as u64).is_none();
+                if let Some(part) = dead_letter_prefixes(payload).take_while(fits).last() {
+                    (admitted, rejection) = (part, None);
+                }
+            }
+            let message = InboundMessage { payload: admitted, ..InboundMessage::default() };
+            self.replicas.update(group, |stream, out| match rejection.flatten() {
+                Some(error) => stream.reject_dead_letters(payload, &error, out),
+                None => stream.handle_inbound(InboundKind::DeadLetter, message, now_ns, out),
+            });
+        }
+    }
+
+    /// Passes deliveries to a mirror or source, as far as there is space for them.
+    pub(super) fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
+        let _step = Activity::Publish.enter_for(tag >> stream_input::KIND_BITS);
+        let group = tag >> stream_input::KIND_BITS;
+        let Some(error) = self.check_publish(group, batch.len() as u64) else {
+            return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
+        };
+        // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
+        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
+        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
+        let is_quota = !error.is(ErrorCode::StoreFailed);
+        let end =
+            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
+        let (admitted, rejected) = batch.split_at(end);
+        self.replicas.handle_inbound(InboundKind::Sourced, tag, admitted);
+        self.replicas.reject_sourced(group, rejected, &error);
+    }
+
+    pub(super) fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
+        self.check_write(group, bytes, Writer::Publisher)
+    }
+
+    /// Returns an error if the stream cannot accept `bytes` of messages now.
+    pub(super) fn check_write(&mut self, group: u32, bytes: u64, writer: Writer) -> Option<ApiError> {
+        let replica = self.replicas.get(group).filter(|replica| replica.is_leader())?;
+        // The remaining WAL space is reserved for acks and for operations that free space.
+        let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
+        let stall = (replica.stream().backlog_bytes() > BACKLOG_BYTES_MAX).then(|| replica.stream().stall()).flatten();
+        let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
+        let fault = fault.or(stall.map(|cause| cause.to_string()));
+        let (account, config) = (replica.stream().setup().account, replica.stream().config());
+        let (storage, bypasses_wal) = (config.storage, replica.is_in_memory());
+        let waiting = (replica.queued_bytes() + replica.stream().backlog_bytes()) as u64;
+        let mut rejection =
+            self.replicas.quotas().check(account, config.num_replicas, storage, bytes + waiting, writer);
+        if rejection.is_none() && storage == Storage::Memory {
+            let unapplied = waiting + self.raft.buffered_bytes(group) as u64;
+            rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
+        }
+        if rejection.is_some() || bypasses_wal {
+            return rejection;
+        }
+        let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
+        let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
+        if !has_space && !lacks_quorum {
+            self.transfers.start(&self.raft, &mut self.replicas, group, 0);
+        }
+        fault
+            .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))
+            .map(|reason| ApiError::new(ErrorCode::StoreFailed, reason))
+    }
+}
