@@ -58,7 +58,7 @@ impl WaitingMessage {
             body: &self.body,
             tail: &tail,
             now_ns,
-            ..Message::probe(from, self.account, &self.subject, ConnKind::Internal)
+            ..Message::empty(from, self.account, &self.subject, ConnKind::Internal)
         })
     }
 

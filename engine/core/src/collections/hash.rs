@@ -48,6 +48,12 @@ pub fn siphash(key: (u64, u64), message: &[u8]) -> u64 {
     SipHasher24::new_with_keys(key.0, key.1).hash(message)
 }
 
+/// Spreads a 32-bit hash over 64 bits.
+#[inline]
+pub fn table_hash(hash: u32) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -56,25 +56,13 @@ impl Engine {
                 continue;
             }
             let message = Message {
-                from: self.conns.internal_slot(),
-                from_cid: 0,
-                from_kind: ConnKind::Internal,
-                cluster: 0,
-                queue_filter: None,
                 is_stream_output: true,
                 echo: false,
-                is_imported: false,
-                account: to.account,
-                subject: &to.subject,
-                reply: &[],
-                gateway_reply: &[],
-                reply_prefix: &[],
-                header_bytes: None,
                 sizes: size.as_bytes(),
                 body: &payload,
                 tail: &tail,
-                borrow_at: None,
                 now_ns,
+                ..Message::empty(self.conns.internal_slot(), to.account, &to.subject, ConnKind::Internal)
             };
             // Like an ack, it reaches a consumer in another account through a service import.
             let matched = self.match_subject(to.account, &to.subject);

@@ -3,11 +3,8 @@
 use crate::engine::Engine;
 use crate::protocol::GatewayReply;
 use crate::routing::Matcher;
-use crate::subjects::reserved::{is_audited, SubjectScope};
+use crate::subjects::reserved::{is_audited, SubjectScope, ACK_PREFIX};
 use crate::subjects::sublist::MatchResult;
-
-/// Ack subjects are unique per delivery, so they are not worth caching.
-const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
 impl Engine {
     /// Returns the match ID for `subject`, computing the result on a cache miss. The ID is valid until the next lookup.
@@ -24,6 +21,7 @@ impl Engine {
     fn resolve(&mut self, account_id: u32, subject: &[u8], force_cache: bool) -> u32 {
         let Some(account) = self.accounts.get_mut(account_id) else { return u32::MAX };
         account.match_cache.matches += 1;
+        // Ack subjects are unique per delivery, so they are not worth caching.
         let is_one_off = !force_cache && subject.starts_with(ACK_PREFIX);
         if let Some(matched) = if is_one_off { None } else { account.match_cache.find(subject) } {
             account.match_cache.hits += 1;

@@ -333,26 +333,16 @@ impl Engine {
         }
         let matched = self.match_subject(account, subject);
         let message = Message {
-            from,
-            from_cid: 0,
-            from_kind: ConnKind::Internal,
-            cluster: 0,
-            queue_filter: None,
             // Like a stream, the control plane publishes to subjects that clients choose.
             is_stream_output: true,
             echo: false,
-            is_imported: false,
-            account,
-            subject,
             reply,
-            gateway_reply: &[],
-            reply_prefix: &[],
             header_bytes: (header_bytes > 0).then_some(header_bytes),
             sizes: sizes.as_bytes(),
             body,
             tail: &tail,
-            borrow_at: None,
             now_ns,
+            ..Message::empty(from, account, subject, ConnKind::Internal)
         };
         let (mut delivered, has_services) = self.deliver(&message, matched);
         if has_services && follows_imports {

@@ -12,7 +12,6 @@ use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
 use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
-use crate::routing::holds::SubscriptionChange;
 use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::{is_router_queue, SubjectScope};
 use crate::subjects::subject;
@@ -137,14 +136,8 @@ impl Engine {
 
     /// Propagates remote interest whose weight has changed.
     fn announce_remote_sub(&mut self, slot: u32, origin: Option<u32>, interest: InterestRef<'_>, weights: (u32, u32)) {
-        let ((account_id, subject, queue), (before, weight)) = (interest, weights);
-        self.accounts.invalidate_matches(account_id, subject);
-        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue, true);
-        self.review_holds(
-            account_id,
-            subject,
-            SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true },
-        );
+        let ((account_id, subject, _), (before, weight)) = (interest, weights);
+        self.on_sub_added(slot, interest);
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
             self.interest_changed(slot, origin, interest, i64::from(weight) - i64::from(before));
         }

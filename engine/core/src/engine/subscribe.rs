@@ -1,5 +1,6 @@
 //! SUB and UNSUB handling.
 
+use crate::cluster::InterestRef;
 use crate::collections::hash::BytesMap;
 use crate::connections::Sub;
 use crate::engine::Engine;
@@ -76,16 +77,19 @@ impl Engine {
             sid: sid.into(),
         });
         account.newest_sub_ns = created_ns;
-        self.accounts.invalidate_matches(account_id, subject);
-        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue, true);
-        self.review_holds(
-            account_id,
-            subject,
-            SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true },
-        );
+        self.on_sub_added(slot, (account_id, subject, queue));
         if self.conns.settings().routes || !self.leafnodes.is_empty() {
             self.interest_changed(slot, None, (account_id, subject, queue), 1);
         }
+    }
+
+    /// Updates the cached matches, the watches and the holds after a local or remote subscription is added.
+    #[inline]
+    pub(super) fn on_sub_added(&mut self, slot: u32, (account_id, subject, queue): InterestRef<'_>) {
+        self.accounts.invalidate_matches(account_id, subject);
+        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue, true);
+        let change = SubscriptionChange { conn: slot, is_queue: queue.is_some(), is_added: true };
+        self.review_holds(account_id, subject, change);
     }
 
     /// Subscribes the control plane. Messages arrive as events that carry `tag`. Returns false if the subject is

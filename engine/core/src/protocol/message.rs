@@ -2,6 +2,9 @@
 
 use crate::protocol::conn_kind::ConnKind;
 
+/// The header block of the response to a request that has no subscribers.
+pub(crate) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+
 /// A message being delivered.
 #[derive(Clone, Copy)]
 pub(crate) struct Message<'a> {
@@ -35,8 +38,9 @@ pub(crate) struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Builds an empty message for testing where a publish would be delivered.
-    pub(crate) fn probe(from: u32, account: u32, subject: &'a [u8], from_kind: ConnKind) -> Self {
+    /// Builds an empty message, as a base for another or to test where a publish would be delivered.
+    #[inline]
+    pub(crate) fn empty(from: u32, account: u32, subject: &'a [u8], from_kind: ConnKind) -> Self {
         Self {
             from,
             from_cid: 0,
@@ -63,6 +67,12 @@ impl<'a> Message<'a> {
     /// Returns true for a response to a service import request.
     pub(crate) fn is_service_reply(&self) -> bool {
         self.subject.starts_with(b"_R_.")
+    }
+
+    /// Returns how many bytes of `tail` are copied to a receiver's output.
+    #[inline]
+    pub(crate) fn copied_tail_bytes(&self) -> usize {
+        self.borrow_at.map_or(self.tail.len(), |_| 0)
     }
 
     /// Returns the header block, which may be empty, and the payload.

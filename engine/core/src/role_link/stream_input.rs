@@ -87,7 +87,7 @@ impl Record<'_> {
     }
 }
 
-fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+pub(super) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (number, rest) = bytes.split_first_chunk::<N>()?;
     *bytes = rest;
     Some(*number)

@@ -10,6 +10,8 @@
 //! everything after the padding. The sizes are known last, so they are written backwards from the body and the reply
 //! subject is moved next to them.
 
+use crate::role_link::stream_input::take_array;
+
 /// Size of the fixed header that precedes the subject.
 const HEADER_BYTES: usize = 36;
 /// Space reserved for two sizes, their separators and CRLF.
@@ -188,12 +190,6 @@ pub struct OutgoingMessage<'a> {
     pub(crate) sizes: &'a [u8],
     /// `[reply ]sizes\r\nbody\r\n`
     pub(crate) tail: &'a [u8],
-}
-
-fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (number, rest) = bytes.split_first_chunk::<N>()?;
-    *bytes = rest;
-    Some(*number)
 }
 
 fn decode_message<'a>(bytes: &mut &'a [u8]) -> Option<OutgoingMessage<'a>> {

@@ -3,8 +3,8 @@
 
 use crate::connections::Sub;
 use crate::protocol::Message;
+use crate::subjects::reserved::ACK_PREFIX;
 
-const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 /// Minimum number of dots before the `@` separator. An earlier `@` is part of a stream or consumer name.
 const ACK_DOTS_MIN: usize = 8;
 

@@ -26,7 +26,7 @@ pub(crate) const MQTT_RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";
-const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+pub(crate) const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 const FLOW_CONTROL_PREFIX: &[u8] = b"$JS.FC.";
 const SNAPSHOT_ACK_PREFIX: &[u8] = b"$JS.SNAPSHOT.ACK.";
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::api::{Concern, ConsumerTrend};
+use crate::encoding::times::SECOND_NS;
 
-const SECOND_NS: i64 = 1_000_000_000;
 /// A concern needs this much evidence. It is judged in three parts, so that a single burst does not look like growth.
 pub(super) const WINDOW_NS: i64 = 60 * SECOND_NS;
 const PART_NS: i64 = WINDOW_NS / 3;

@@ -1,5 +1,6 @@
 //! Parsing of `Nats-*` publish headers, and header block encoding.
 
+use crate::encoding::times::SECOND_NS;
 use crate::formats::{Format, Rule};
 
 /// The headers that affect how a stream stores a message.
@@ -161,8 +162,6 @@ pub(crate) enum Ttl {
     /// Expires after this many nanoseconds.
     After(i64),
 }
-
-const SECOND_NS: i64 = 1_000_000_000;
 
 /// Parses `Nats-TTL`: whole seconds, a duration of at least one second, or `never`. Returns `None` if invalid.
 pub(crate) fn parse_ttl(ttl: &[u8]) -> Option<Ttl> {

@@ -4,8 +4,8 @@ use jiff::civil::{date, DateTime};
 use jiff::fmt::temporal::DateTimePrinter;
 use jiff::Timestamp;
 
-const SECOND_NS: i64 = 1_000_000_000;
-const DAY_S: i64 = 86_400;
+pub(crate) const SECOND_NS: i64 = 1_000_000_000;
+pub(crate) const DAY_S: i64 = 86_400;
 
 /// Go's zero time, which means unset.
 pub const UNSET: &str = "0001-01-01T00:00:00Z";

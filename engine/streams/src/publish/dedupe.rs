@@ -11,7 +11,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use hashbrown::HashTable;
-use natsfleet_core::collections::hash::{seeded_state, SeededState};
+use natsfleet_core::collections::hash::{seeded_state, table_hash, SeededState};
 
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::{PageKind, Pieces};
@@ -130,12 +130,6 @@ pub(super) struct Dedupe {
     /// The table that is next checked for being too large.
     next_trimmed: usize,
     hash: SeededState,
-}
-
-/// Spreads a 32-bit hash over 64 bits.
-#[inline]
-fn table_hash(hash: u32) -> u64 {
-    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 fn insert(table: &mut HashTable<Place>, place: Place) {

@@ -14,13 +14,12 @@ use crate::api::{ApiError, ClockStep, Discard, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
+use crate::encoding::times::SECOND_NS;
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Rule;
 use crate::retention::Contents;
 use crate::schedule::{ScheduleHeaders, PURGE};
 use crate::store::{BlockStorage, Step, Unfinished};
-
-const SECOND_NS: i64 = 1_000_000_000;
 
 /// How to store an accepted message.
 #[derive(Debug, Default)]

@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 use jiff::tz::{Offset, TimeZone};
 use jiff::Timestamp;
 
-const DAY_S: i64 = 86_400;
+use crate::encoding::times::DAY_S;
+
 /// How far ahead a match is searched. Leap days can be eight years apart.
 const HORIZON_S: i64 = 9 * 365 * DAY_S;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];

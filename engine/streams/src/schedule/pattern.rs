@@ -4,9 +4,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::Timestamp;
 
 use super::cron::Cron;
-use crate::encoding::times::{format_time, parse_duration, parse_strict_time};
-
-const SECOND_NS: i64 = 1_000_000_000;
+use crate::encoding::times::{format_time, parse_duration, parse_strict_time, SECOND_NS};
 
 /// A parsed schedule. Parsing does not consult the time zone database, so every release accepts the same patterns.
 #[derive(Debug, Clone, Copy)]

@@ -3,6 +3,7 @@
 //! A large index has many tables, so that growing one takes little time.
 
 use hashbrown::HashTable;
+use natsfleet_core::collections::hash::table_hash;
 
 use super::subject_names::SubjectId;
 
@@ -24,12 +25,6 @@ pub(super) struct SubjectTable {
     /// One table, or `TABLES` that divide the hashes by their highest bits.
     tables: Vec<HashTable<Slot>>,
     len: usize,
-}
-
-/// Spreads a 32-bit hash over 64 bits.
-#[inline]
-fn table_hash(hash: u32) -> u64 {
-    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 impl SubjectTable {

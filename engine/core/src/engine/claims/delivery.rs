@@ -13,7 +13,7 @@ use crate::protocol::claim::{GroupKey, Mark, API_CLAIM_SUBJECT};
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::requester_header::{with_requester, without_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::with_trace_disabled;
-use crate::protocol::{ConnKind, Message};
+use crate::protocol::{ConnKind, Message, NO_RESPONDERS};
 use crate::role_link::api_gate::unavailable_response;
 use crate::role_link::api_interest::{ApiInterest, LOCAL_API_PREFIX};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
@@ -23,7 +23,6 @@ use crate::subjects::permissions::ReadScope;
 use crate::subjects::reserved::{is_api, is_delivery, is_direct_get, may_be_stream_output};
 use crate::subjects::sublist::MatchResult;
 
-const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
 /// Clients repeat a publish that has no responders, and would thereby store it after later ones.
 static PUBLISH_ERROR: LazyLock<String> =

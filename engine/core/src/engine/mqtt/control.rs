@@ -11,10 +11,8 @@ use crate::monitoring::Event;
 use crate::mqtt::endpoint::Sid;
 use crate::mqtt::session::{Failure, Parts, Session};
 use crate::mqtt::{Grant, MqttSettings, StoreSettings};
-use crate::protocol::{ConnKind, ConnectOptions};
+use crate::protocol::{ConnKind, ConnectOptions, NO_RESPONDERS};
 use crate::subjects::subject;
-
-const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 
 impl Engine {
     /// Replaces the MQTT options.

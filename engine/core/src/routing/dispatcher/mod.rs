@@ -327,11 +327,7 @@ impl<'a> Dispatcher<'a> {
                 body_bytes -= header_bytes.min(body_bytes);
             }
         }
-        self.output.add_unflushed(if message.borrow_at.is_some() {
-            prefix.len()
-        } else {
-            prefix.len() + message.tail.len()
-        });
+        self.output.add_unflushed(prefix.len() + message.copied_tail_bytes());
         conn.traffic.out_msgs += 1;
         conn.traffic.out_bytes += body_bytes as u64;
         if conn.kind != ConnKind::Link {

@@ -106,11 +106,7 @@ impl Dispatcher<'_> {
             (None, Some(at)) => conn.out.push_borrowed(at + skipped, message.tail.len() - skipped),
             (None, None) => conn.out.push(message.tail.get(skipped..).unwrap_or(&[])),
         }
-        self.output.add_unflushed(if message.borrow_at.is_some() {
-            prefix.len()
-        } else {
-            prefix.len() + message.tail.len()
-        });
+        self.output.add_unflushed(prefix.len() + message.copied_tail_bytes());
         conn.traffic.out_msgs += 1;
         conn.traffic.out_bytes += body_bytes as u64;
         if !is_link {

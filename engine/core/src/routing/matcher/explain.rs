@@ -22,7 +22,7 @@ impl Matcher<'_> {
         let Some(entry) = self.accounts.get(account) else { return Default::default() };
         let Some(matched) = entry.match_cache.get(match_id) else { return Default::default() };
         let message =
-            Message::probe(from, account, subject, if from_route { ConnKind::Route } else { ConnKind::Client });
+            Message::empty(from, account, subject, if from_route { ConnKind::Route } else { ConnKind::Client });
         let mut found: Vec<Receiver> =
             matched.plain.iter().filter_map(|target| self.describe_subscriber(matched, target)).collect();
         for queue in &matched.queues {

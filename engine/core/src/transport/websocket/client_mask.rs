@@ -1,11 +1,11 @@
 //! Masking of outgoing frames, required of the WebSocket client (RFC 6455, section 5.3).
 
+use super::frame::MASKED;
 use super::mask::Mask;
 
 /// Length codes that indicate a 16-bit or 64-bit extended length.
 const LENGTH_16: u8 = 126;
 const LENGTH_64: u8 = 127;
-const MASKED: u8 = 0x80;
 
 /// Generates a masking key for each frame. The seed must be unpredictable.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use super::error::WsError;
 pub(super) const FINAL: u8 = 0x80;
 pub(super) const RSV1: u8 = 0x40;
 const RSV2_AND_3: u8 = 0x30;
-const MASKED: u8 = 0x80;
+pub(super) const MASKED: u8 = 0x80;
 
 /// Largest payload of a control frame.
 pub(super) const CONTROL_BYTES_MAX: usize = 125;
