@@ -273,7 +273,7 @@ class WsOptions(Struct, frozen=True):
     binary_only: bool
     """The protocol inside, which is MQTT, forbids text frames."""
     frame_bytes_max: int | None
-    """Largest payload of one outgoing frame; `BROWSER_FRAME_BYTES_MAX` for browsers, None for no limit."""
+    """Largest payload of one outgoing frame, which is set for browsers. None means no limit."""
     fragment_compressed: bool
     """Whether a compressed message may span frames; Safari fails on those."""
     message_bytes_max: int

@@ -139,11 +139,6 @@ impl Engine {
         self.conns.set_settings(settings)
     }
 
-    /// Returns the current settings.
-    pub fn settings(&self) -> &Settings {
-        self.conns.settings()
-    }
-
     /// Returns the queue of events for the control plane.
     pub fn events(&mut self) -> &mut EventQueue {
         self.conns.events()

@@ -78,7 +78,8 @@ impl BufferPool {
     }
 
     /// Returns the total size of the idle blocks.
-    pub fn block_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn block_bytes(&self) -> usize {
         self.blocks.len() * BLOCK_MAX
     }
 

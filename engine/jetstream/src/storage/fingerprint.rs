@@ -23,7 +23,7 @@ impl Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     pub identity: Identity,
-    pub bytes: u64,
+    bytes: u64,
     changed: (i64, i64),
 }
 

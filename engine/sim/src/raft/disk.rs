@@ -62,8 +62,6 @@ pub struct Disk {
     pub fault: Option<FileError>,
     /// Calls left before all operations fail, simulating a crash.
     pub calls_until_crash: Option<usize>,
-    /// Number of quarantined segments.
-    pub quarantined: usize,
     /// Decides which writes run in the background, and how fast. Without it, none does.
     background: Option<SimRng>,
     is_deferring: bool,
@@ -297,7 +295,6 @@ impl WalFiles for Disk {
 
     fn quarantine(&mut self, segment: u64, _reason: &str) {
         self.files.remove(&segment);
-        self.quarantined += 1;
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileError> {

@@ -36,7 +36,8 @@ impl Effects {
     }
 
     /// Returns whether there is no output.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.outgoing.is_empty() && self.propose.is_empty() && self.responses.is_empty() && self.events.is_empty()
     }
 

@@ -129,7 +129,6 @@ impl<F: WalFiles> MultiRaft<F> {
         let existing = self.replicas.get(&group);
         RecoveredGroup {
             group,
-            applied: existing.map_or(0, |replica| replica.log.compacted()),
             last: existing.map_or(0, |replica| replica.log.last_index()),
             members: existing.map_or_else(Vec::new, |replica| replica.members().voters.clone()),
         }

@@ -387,8 +387,6 @@ pub struct Ready {
 pub struct RecoveredGroup {
     /// Raft group.
     pub group: GroupId,
-    /// Last checkpoint index recorded in the WAL.
-    pub applied: u64,
     /// Index of the last log entry.
     pub last: u64,
     /// The voters. Empty if the configuration was lost to corruption or this node was not yet added; the group then

@@ -58,7 +58,8 @@ impl Tally {
 
 impl<B: BlockStorage> Store<B> {
     /// Counts the messages at or after `seq` that match `filter`.
-    pub fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
         self.count_in_steps(filter, &mut Tally::default(), seq, Step::UNLIMITED).unwrap_or_default()
     }
 

@@ -201,16 +201,6 @@ impl Permissions {
     pub fn responses(&self) -> Option<ResponseSpec> {
         self.responses
     }
-
-    /// Returns true if every publish is allowed.
-    pub fn unrestricted_publish(&self) -> bool {
-        self.publish_allow.is_none() && self.publish_deny.is_empty()
-    }
-
-    /// Returns true if no subscription is rejected or filtered.
-    pub fn unrestricted_subscribe(&self) -> bool {
-        self.subscribe_allow.is_none() && self.subscribe_deny.is_empty()
-    }
 }
 
 #[cfg(test)]

@@ -102,12 +102,14 @@ impl ReplyGrants {
     }
 
     /// Returns the number of grants, including expired ones that have not been swept.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.open.len()
     }
 
     /// Returns true if there are no grants.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 

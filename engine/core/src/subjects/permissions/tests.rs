@@ -71,9 +71,7 @@ fn permissions_match_vectors() {
 #[test]
 fn default_is_unrestricted() {
     let permissions = Permissions::compile(&PermissionsSpec::default()).unwrap();
-    assert!(
-        permissions.unrestricted_publish() && permissions.unrestricted_subscribe() && permissions.responses().is_none()
-    );
+    assert!(permissions.responses().is_none());
     expect_publish(&permissions, &["a", "a..b", ">"], &[]);
     expect_subscribe(&permissions, &["a", ">", "a q"], &[]);
 }
@@ -86,7 +84,6 @@ fn publish_needs_an_allow_entry_and_no_deny_entry() {
         &["a.1", "b", "a.y", "a.>", "a.*"],
         &["c", "a.x", "a.y.1", "a..b", ">", "*", "a.", "a", ""],
     );
-    assert!(!permissions.unrestricted_publish() && permissions.unrestricted_subscribe());
 }
 
 #[test]
@@ -173,7 +170,6 @@ fn allow_responses_denies_other_publishes_by_default() {
     let spec = PermissionsSpec { responses, publish_deny: list(&["x"]), ..PermissionsSpec::default() };
     let permissions = Permissions::compile(&spec).unwrap();
     expect_publish(&permissions, &[], &["a", "x"]);
-    assert!(!permissions.unrestricted_publish());
     let filled = ResponseSpec { max_msgs: RESPONSES_MAX_DEFAULT, expires_ns: RESPONSES_EXPIRES_NS_DEFAULT };
     assert_eq!(permissions.responses(), Some(filled));
     let spec = PermissionsSpec { publish_allow: Some(list(&["a"])), ..spec };

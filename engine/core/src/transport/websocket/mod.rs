@@ -28,9 +28,6 @@ pub use deflate::Flate;
 pub use error::WsError;
 pub use frame::FrameHeader;
 
-/// Largest payload of one frame sent to a browser.
-pub const BROWSER_FRAME_BYTES_MAX: usize = 4096;
-
 /// Output of at most this many bytes is never compressed.
 pub const COMPRESSION_THRESHOLD_BYTES: usize = 64;
 
@@ -43,7 +40,7 @@ pub struct WsOptions {
     pub masked_input: bool,
     /// The protocol inside, which is MQTT, forbids text frames.
     pub binary_only: bool,
-    /// Largest payload of one outgoing frame; [`BROWSER_FRAME_BYTES_MAX`] for browsers, None for no limit.
+    /// Largest payload of one outgoing frame, which is set for browsers. None means no limit.
     pub frame_bytes_max: Option<usize>,
     /// Whether a compressed message may span frames; Safari fails on those.
     pub fragment_compressed: bool,

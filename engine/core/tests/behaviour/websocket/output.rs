@@ -1,10 +1,10 @@
 //! Encoder tests: headers, compression and browser frame size limits.
 
-use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions, BROWSER_FRAME_BYTES_MAX};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions};
 
 use super::peer::*;
 
-const BROWSER: WsOptions = WsOptions { frame_bytes_max: Some(BROWSER_FRAME_BYTES_MAX), ..PLAIN };
+const BROWSER: WsOptions = WsOptions { frame_bytes_max: Some(4096), ..PLAIN };
 
 fn encode(options: WsOptions, chunks: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
