@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::connections::Conn;
 
 const ENTRIES_MAX: usize = 1024;
+/// The number of requests that a client may have in flight.
 const WINDOW: u64 = 128;
 /// Requests that never get a response are forgotten: one per interval, and all above the maximum.
 const FORGET_NS: u64 = 10_000_000;

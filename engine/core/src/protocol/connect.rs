@@ -1,4 +1,4 @@
-//! The options of CONNECT, and a fast-path parser for the CONNECT of an anonymous client.
+//! The options of CONNECT, and a fast-path parser for that of an anonymous client.
 //!
 //! `parse` returns `None` for credentials, unexpected fields or types, and invalid option combinations. The control
 //! plane handles those, so the fallback costs time but never bypasses authentication.

@@ -1,8 +1,7 @@
 //! File modes and directory operations, and what copy-on-write and layered file systems need to behave like the others
 //! (docs/howto/file-systems.md).
 
-use std::fs;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;

@@ -23,8 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use natsfleet_core::role_link::stream_input;
-use natsfleet_core::role_link::stream_input::TRACED_PUBLISH;
+use natsfleet_core::role_link::stream_input::{self, TRACED_PUBLISH};
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;

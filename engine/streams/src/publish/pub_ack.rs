@@ -7,6 +7,7 @@ use crate::encoding::headers::PublishHeaders;
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};
 
+/// So much of the subject of a rejected publish is kept for the survey.
 const SUBJECT_BYTES_MAX: usize = 200;
 
 /// The outcome of a publish that was not rejected.

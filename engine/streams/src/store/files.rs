@@ -101,6 +101,8 @@ impl fmt::Display for Unreadable {
     }
 }
 
+impl std::error::Error for Unreadable {}
+
 /// How urgently a range is loaded from the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadPriority {

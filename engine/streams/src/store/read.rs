@@ -23,8 +23,6 @@ impl SingleReads {
     }
 }
 
-impl std::error::Error for Unreadable {}
-
 impl From<Unreadable> for StorageError {
     fn from(cause: Unreadable) -> Self {
         Self::Unavailable(cause.to_string())

@@ -1,4 +1,4 @@
-//! The name and the totals of each subject ID.
+//! Subject IDs, with the name and the totals of each.
 //!
 //! Names are kept in pages that have the encoding of a state file. A name thus needs no allocation of its own, and a
 //! checkpoint shares the pages instead of copying them. The totals are in the same pages, so growing never copies them all.
