@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import trio
 
 from services.shared.engine.long_steps import LongStep
-from services.shared.engine.native import Watchdog, set_process_name
+from services.shared.engine.native import Watchdog, set_thread_name
 from services.shared.process.control import ControlChannel
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import NOTHING, About, Logger
@@ -128,7 +128,7 @@ class StallDetector:
 
     def _watch(self, watchdog: Watchdog, token: trio.lowlevel.TrioToken) -> None:
         """Run on a thread of its own, because the control plane may be the one that is stalled."""
-        set_process_name("nf-watchdog")  # This names only the calling thread.
+        set_thread_name("nf-watchdog")
         with suppress(trio.RunFinishedError):
             while steps := watchdog.wait():
                 for step in steps:

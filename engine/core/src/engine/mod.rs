@@ -17,7 +17,6 @@ mod api_requests;
 mod claims;
 mod client_input;
 mod connections;
-mod gateway_switch;
 mod gateways;
 mod holds;
 mod invariants;
@@ -138,11 +137,6 @@ impl Engine {
     /// Replaces the settings.
     pub fn set_settings(&mut self, settings: Settings) {
         self.conns.set_settings(settings)
-    }
-
-    /// Returns the current settings.
-    pub fn settings(&self) -> &Settings {
-        self.conns.settings()
     }
 
     /// Returns the queue of events for the control plane.

@@ -1,4 +1,4 @@
-//! The name and the totals of each subject ID.
+//! Subject IDs, with the name and the totals of each.
 //!
 //! Names are kept in pages that have the encoding of a state file. A name thus needs no allocation of its own, and a
 //! checkpoint shares the pages instead of copying them. The totals are in the same pages, so growing never copies them all.
@@ -8,9 +8,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::signature::{Pattern, Signature};
-use super::subjects::SubjectId;
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
+
+/// ID of an interned subject.
+pub type SubjectId = u32;
+
+/// Marks the slot of a removed message.
+pub(super) const NONE: SubjectId = u32::MAX;
 
 const PAGE_IDS: usize = if cfg!(test) { 4 } else { 128 };
 /// A checkpoint removes the released names of so many pages in about a millisecond. With more, a release does one page.

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::{aead, hmac};
 
-use super::keystream::StreamCipher;
 use natsfleet_driver::sys::lock;
 
 /// Number of failed files that are remembered, so that each is reported once.
@@ -20,6 +19,13 @@ pub(super) enum Cipher {
     Unauthenticated(StreamCipher),
     /// Stored format 3.
     Authenticated(&'static aead::Algorithm),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StreamCipher {
+    ChaCha20,
+    /// AES-256 in counter mode.
+    Aes256,
 }
 
 /// A data key and its cipher.
@@ -154,19 +160,4 @@ impl Keys {
     pub(crate) fn failure_count(&self) -> u64 {
         lock(&self.0).failures
     }
-}
-
-/// Fills `bytes` from the kernel's random number generator. A generator in this process would repeat its output in a clone
-/// of a virtual machine.
-pub(crate) fn fill_random(mut bytes: &mut [u8]) -> io::Result<()> {
-    while !bytes.is_empty() {
-        // SAFETY: the pointer and the length are those of a writable slice.
-        let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-        match usize::try_from(filled).map_err(|_| io::Error::last_os_error()) {
-            Ok(count) => bytes = &mut bytes[count..],
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
 }

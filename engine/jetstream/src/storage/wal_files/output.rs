@@ -1,4 +1,4 @@
-//! Writes to the active WAL segment, with direct I/O where the file system supports it.
+//! Writes the WAL's files. The active segment gets direct I/O where the file system supports it.
 //!
 //! The WAL is rarely read back. Bypassing the page cache saves allocating a page for every 4 KiB, and the writeback
 //! work in each fsync.
@@ -6,18 +6,22 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use natsfleet_streams::wal::{Part, PayloadFile};
+use rustix::fs::{fcntl_getfl, fcntl_setfl, OFlags};
+use rustix::io::Errno;
 
-use super::payloads;
+use crate::storage::background::start_writeback;
+use crate::storage::file_system::FILE_MODE;
 
 /// Alignment of the offset, length and memory of a direct write.
 pub(super) const BLOCK_BYTES: usize = 4096;
+/// The disk writes one piece of a payload file while the next is copied to the page cache.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// Bytes that start at an aligned address.
 #[derive(Debug)]
@@ -74,7 +78,7 @@ impl Operation {
                 let bytes = AlignedBytes::new(parts.iter().map(|part| part.as_slice()), length);
                 write(&file, position, bytes.as_slice()).map(|()| None)
             }
-            Self::WritePayloads { directory, files } => payloads::write_files(&directory, &files).map(|()| None),
+            Self::WritePayloads { directory, files } => write_payload_files(&directory, &files).map(|()| None),
             Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
             Self::SyncAll(file) => file.sync_all().map(|()| None),
         }
@@ -105,13 +109,27 @@ pub(super) fn perform(operations: Vec<Operation>) -> Performed {
 fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
     match file.write_all_at(bytes, position) {
         // Some file systems accept `O_DIRECT` when opening but not when writing, or need a larger alignment.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-            unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, 0) };
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+            _ = fcntl_setfl(file, OFlags::empty());
             file.write_all_at(bytes, position)
         }
         written => written,
     }
+}
+
+/// Creates payload files and makes their content durable. They go through the page cache, where consumers then find them.
+fn write_payload_files(directory: &Path, files: &[PayloadFile]) -> io::Result<()> {
+    let mut written = Vec::new();
+    for PayloadFile { name, content } in files {
+        let file =
+            OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(directory.join(name.to_string()))?;
+        for (offset, piece) in (0..).step_by(PIECE_BYTES).zip(content.chunks(PIECE_BYTES)) {
+            file.write_all_at(piece, offset)?;
+            start_writeback(&file, offset..offset + piece.len() as u64);
+        }
+        written.push(file);
+    }
+    written.iter().try_for_each(File::sync_data)
 }
 
 fn keep(part: &Part<'_>) -> Arc<Vec<u8>> {
@@ -134,7 +152,7 @@ impl SegmentOutput {
     /// Opens a segment that has no records yet.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(path);
-        let file = open(libc::O_DIRECT).or_else(|_| open(0))?;
+        let file = open(OFlags::DIRECT.bits() as i32).or_else(|_| open(0))?;
         Ok(Self { file: Arc::new(file), end: 0, tail: Vec::new() })
     }
 
@@ -144,8 +162,7 @@ impl SegmentOutput {
 
     /// Returns whether writes bypass the page cache.
     pub(super) fn is_direct(&self) -> bool {
-        // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
-        unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_GETFL) }.max(0) & libc::O_DIRECT != 0
+        fcntl_getfl(&self.file).is_ok_and(|flags| flags.contains(OFlags::DIRECT))
     }
 
     /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
