@@ -3,7 +3,7 @@
 container:
   image:
     repository: natsfleet
-    tag: 1.0.0
+    tag: 1.1.0
 
 # The image runs as user 10001, which must be able to write the volumes.
 podTemplate:

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use natsfleet_core::protocol::errors::CloseReason;
-use natsfleet_core::subjects::permissions::Permissions;
 use natsfleet_streams::api::{ConsumerConfig, ConsumerState, EncodedJson, StreamConfig};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 use pyo3::IntoPyObjectExt;
-
-use crate::rules::CompiledPermissions;
 
 pub type Converted<'py> = PyResult<Bound<'py, PyAny>>;
 
@@ -281,12 +278,6 @@ impl<T: FromPy> FromPy for Box<T> {
 impl<T: FromPy> FromPy for Arc<T> {
     fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> {
         T::from_py(value).map(Arc::new)
-    }
-}
-
-impl FromPy for Arc<Permissions> {
-    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> {
-        Ok(Arc::clone(&value.cast::<CompiledPermissions>()?.get().0))
     }
 }
 

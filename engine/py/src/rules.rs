@@ -9,7 +9,13 @@ use natsfleet_core::subjects::permissions::{Permissions, PermissionsSpec};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::convert::In;
+use crate::convert::{FromPy, In};
+
+impl FromPy for Arc<Permissions> {
+    fn from_py(value: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Ok(Arc::clone(&value.cast::<CompiledPermissions>()?.get().0))
+    }
+}
 
 fn value_error(error: impl Display) -> PyErr {
     PyValueError::new_err(error.to_string())
