@@ -1,5 +1,6 @@
 //! The control plane's handle to a forwarding thread.
 
+use std::any::Any;
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering;
@@ -105,15 +106,17 @@ impl Forwarder {
         &self,
         query: impl FnOnce(&mut EventLoop) -> T + Send + 'static,
     ) -> Result<T, StoppedError> {
-        let (sender, receiver) = mpsc::sync_channel(1);
+        // A channel of `T` would be compiled again for each of the many types of results.
+        let (sender, receiver) = mpsc::sync_channel::<Box<dyn Any + Send>>(1);
         self.submit(move |event_loop| {
             let result = query(event_loop);
             event_loop.report_events();
             // The caller is blocked on the receiver, so this fails only at process exit.
-            let _ = sender.send(result);
+            let _ = sender.send(Box::new(result));
         });
         self.shared.announce_commands();
-        receiver.recv().map_err(|_| StoppedError)
+        let result = receiver.recv().ok().and_then(|result| result.downcast().ok());
+        result.map(|result| *result).ok_or(StoppedError)
     }
 
     /// Stops the thread and closes its sockets.

@@ -15,7 +15,7 @@ use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
 use crate::storage::directories::StreamDirs;
-use crate::storage::offline::Overlay;
+use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
 use natsfleet_streams::api::SequenceRange;
 
@@ -118,7 +118,7 @@ impl Repairs {
     /// Stores the messages since the last checkpoint once more, in memory, and takes the damaged ones from there.
     fn copy_from_log(&self, raft: &mut Raft, replicas: &mut Replicas, group: u32) -> Option<()> {
         let stream = replicas.get_mut(group)?.stream_mut();
-        let files = Overlay::new(self.dirs.open_existing(group).ok()?.into_iter().next()?);
+        let files = StreamFiles::overlay(self.dirs.open_existing(group).ok()?.into_iter().next()?);
         let (mut replayed, report) = Stream::open(stream.setup().clone(), stream.config().clone(), files).ok()?;
         replayed.begin_replay(stream.applied());
         // The messages before a damaged entry are still good.

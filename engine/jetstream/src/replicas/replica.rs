@@ -9,7 +9,7 @@ use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::{Dependency, Effects, Stream};
 
 use crate::storage::background::drop_later;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
 use natsfleet_streams::api::Command;
 

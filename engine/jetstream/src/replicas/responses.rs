@@ -9,7 +9,7 @@ use natsfleet_streams::stream::Stream;
 
 use crate::exchange::events::EventQueue;
 use crate::interface::Reply;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::stream_files::StreamFiles;
 
 struct Incomplete {
     group: u32,

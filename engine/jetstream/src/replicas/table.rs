@@ -36,7 +36,7 @@ use crate::replicas::responses::Responses;
 use crate::replicas::tasks::{Apply, Deliver, Entry};
 use crate::replicas::workers::{Loan, Share, Task, Workers};
 use crate::storage::background::drop_later;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
 
 /// The streams and consumers that one step of the survey visits.

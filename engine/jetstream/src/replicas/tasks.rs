@@ -7,7 +7,7 @@ use natsfleet_streams::stream::{Digest, Effects, Stream};
 
 use crate::replicas::replica::Replica;
 use crate::replicas::workers::Task;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::stream_files::StreamFiles;
 
 /// A committed entry of a stream.
 pub(crate) struct Entry {

@@ -16,9 +16,10 @@ use crate::exchange::Exchange;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::storage::background::{drop_later, Pending};
-use crate::storage::block_files::{BlockFiles, StreamFiles};
+use crate::storage::block_files::BlockFiles;
 use crate::storage::directories::StreamDirs;
 use crate::storage::reserve::{DiskSize, DISK_FULL};
+use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
 
 /// Size of a snapshot chunk.

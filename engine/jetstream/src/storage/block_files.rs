@@ -1,4 +1,4 @@
-//! A stream's block and state files, on disk or in memory.
+//! A stream's block and state files on disk.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{
-    BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, MemoryBlocks, Rewrite, StorageError,
+    BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, Rewrite, StorageError,
 };
 
-use super::background::{drop_later, Background, Pending};
+use super::background::{Background, Pending};
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
@@ -32,15 +32,6 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 /// Fewer bytes of new pages stay in the state file.
 const PAGE_FILE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 20 };
 const TEMP_SUFFIX: &str = ".new";
-
-/// The storage backend of a stream.
-#[derive(Debug)]
-pub(crate) enum StreamFiles {
-    /// Lost when the process exits.
-    Memory(MemoryBlocks),
-    /// Stored in a per-stream directory.
-    Disk(BlockFiles),
-}
 
 /// Whether a stream's directory exists. A new stream gets it with its first write, and until then is only in the WAL.
 #[derive(Debug, PartialEq, Eq)]
@@ -553,163 +544,6 @@ impl BlockStorage for BlockFiles {
             }
         }
         Ok(found)
-    }
-}
-
-impl BlockStorage for StreamFiles {
-    fn reserve(&mut self, name: FileName, bytes: usize) {
-        if let Self::Memory(files) = self {
-            files.reserve(name, bytes);
-        }
-    }
-
-    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.write(name, offset, bytes),
-            Self::Disk(files) => files.write(name, offset, bytes),
-        }
-    }
-
-    fn adopt(&mut self, name: FileName, payloads: PayloadFileName) -> bool {
-        match self {
-            Self::Memory(files) => files.adopt(name, payloads),
-            Self::Disk(files) => files.adopt(name, payloads),
-        }
-    }
-
-    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.read(name, offset, into),
-            Self::Disk(files) => files.read(name, offset, into),
-        }
-    }
-
-    fn index_cache(&self) -> IndexCache {
-        match self {
-            Self::Memory(files) => files.index_cache(),
-            Self::Disk(files) => files.index_cache(),
-        }
-    }
-
-    fn page_file_bytes_min(&self) -> Option<usize> {
-        match self {
-            Self::Memory(files) => files.page_file_bytes_min(),
-            Self::Disk(files) => files.page_file_bytes_min(),
-        }
-    }
-
-    fn read_bytes_min(&self) -> usize {
-        match self {
-            Self::Memory(files) => files.read_bytes_min(),
-            Self::Disk(files) => files.read_bytes_min(),
-        }
-    }
-
-    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.salvage(name, offset, into),
-            Self::Disk(files) => files.salvage(name, offset, into),
-        }
-    }
-
-    fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.erase(name, offset, bytes),
-            Self::Disk(files) => files.erase(name, offset, bytes),
-        }
-    }
-
-    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.sync(name),
-            Self::Disk(files) => files.sync(name),
-        }
-    }
-
-    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.replace(name, bytes),
-            Self::Disk(files) => files.replace(name, bytes),
-        }
-    }
-
-    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => drop_later(files.take(name)),
-            Self::Disk(files) => files.remove(name)?,
-        }
-        Ok(())
-    }
-
-    fn dispose(&mut self, garbage: Box<dyn Send>) {
-        drop_later(garbage);
-    }
-
-    fn quarantine(&mut self, name: FileName, first_seq: u64) -> Result<(), StorageError> {
-        match self {
-            Self::Memory(files) => files.quarantine(name, first_seq),
-            Self::Disk(files) => files.quarantine(name, first_seq),
-        }
-    }
-
-    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
-        match self {
-            Self::Memory(files) => files.list(),
-            Self::Disk(files) => files.list(),
-        }
-    }
-
-    fn resident_bytes(&self) -> u64 {
-        match self {
-            Self::Memory(files) => files.resident_bytes(),
-            Self::Disk(_) => 0,
-        }
-    }
-
-    fn prefetch(&self, name: FileName, range: Range<u64>, priority: LoadPriority) -> bool {
-        match self {
-            Self::Memory(files) => files.prefetch(name, range, priority),
-            Self::Disk(files) => files.prefetch(name, range, priority),
-        }
-    }
-
-    fn read_if_cached(&self, name: FileName, offset: u64, into: &mut [u8]) -> bool {
-        matches!(self, Self::Disk(files) if files.read_if_cached(name, offset, into))
-    }
-
-    fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
-        match self {
-            Self::Memory(files) => files.perform_later(writes),
-            Self::Disk(files) => files.perform_later(writes),
-        }
-    }
-
-    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
-        match self {
-            Self::Memory(files) => files.take_performed(wait),
-            Self::Disk(files) => files.take_performed(wait),
-        }
-    }
-
-    fn rewrite_later(&mut self, rewrite: Rewrite) -> Option<Rewrite> {
-        match self {
-            Self::Memory(files) => files.rewrite_later(rewrite),
-            Self::Disk(files) => files.rewrite_later(rewrite),
-        }
-    }
-
-    fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
-        match self {
-            Self::Memory(files) => files.take_rewritten(wait),
-            Self::Disk(files) => files.take_rewritten(wait),
-        }
-    }
-
-    fn resident(&self, name: FileName) -> Option<&[u8]> {
-        match self {
-            Self::Memory(files) => files.resident(name),
-            Self::Disk(_) => None,
-        }
     }
 }
 

@@ -17,6 +17,7 @@ mod page_cache;
 pub(crate) mod reserve;
 pub(crate) mod stall;
 pub(crate) mod stamp;
+pub(crate) mod stream_files;
 pub(crate) mod task_pool;
 pub(crate) mod wal;
 pub mod wal_files;

@@ -10,7 +10,7 @@ use natsfleet_streams::api::{Query, QueryReply};
 use natsfleet_streams::entry;
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
-use natsfleet_streams::store::{BlockStorage, FileName, IndexCache, MemoryBlocks, StorageError, Unreadable};
+use natsfleet_streams::store::Unreadable;
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
 use natsfleet_streams::wal::{FileError, WalExtent, WalFiles};
 
@@ -18,6 +18,7 @@ use super::block_files::BlockFiles;
 use super::checkpoint_files;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::manifest::Manifest;
+use super::stream_files::StreamFiles;
 use super::wal::{describe_corruption, META};
 use super::wal_files::{list_segments, read_payloads, segment_path, WAL_DIRECTORY};
 
@@ -84,61 +85,11 @@ impl WalFiles for ReadOnlyWal {
     fn quarantine(&mut self, _: u64, _: &str) {}
 }
 
-/// A stream's files, with new ones kept in memory. Replay only appends to new blocks.
-pub(crate) struct Overlay {
-    disk: BlockFiles,
-    new: MemoryBlocks,
-}
-
-impl Overlay {
-    pub(crate) fn new(disk: BlockFiles) -> Self {
-        Self { disk, new: MemoryBlocks::default() }
-    }
-}
-
-impl BlockStorage for Overlay {
-    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
-        self.new.write(name, offset, bytes)
-    }
-
-    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
-        self.new.read(name, offset, into).or_else(|_| self.disk.read(name, offset, into))
-    }
-
-    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
-        self.new.read(name, offset, into).or_else(|_| self.disk.salvage(name, offset, into))
-    }
-
-    fn erase(&mut self, _: FileName, _: u64, _: usize) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn sync(&mut self, _: FileName) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
-        self.new.replace(name, bytes)
-    }
-
-    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
-        self.new.remove(name)
-    }
-
-    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
-        self.disk.list()
-    }
-
-    fn index_cache(&self) -> IndexCache {
-        self.disk.index_cache()
-    }
-}
-
 /// A store, with one stream open at a time.
 pub struct OfflineStore {
     raft: MultiRaft<ReadOnlyWal>,
     keys: Keys,
-    stream: Option<Stream<Overlay>>,
+    stream: Option<Stream<StreamFiles>>,
     findings: Vec<String>,
 }
 
@@ -183,7 +134,7 @@ impl OfflineStore {
             true => BlockFiles::open_missing(directory, self.keys.clone(), &Arc::default()),
             false => BlockFiles::read_only(directory, self.keys.clone()),
         };
-        let files = Overlay::new(disk);
+        let files = StreamFiles::overlay(disk);
         let (mut stream, report) =
             Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
         self.findings.extend(report.warnings);
@@ -205,7 +156,7 @@ impl OfflineStore {
         is_known.then_some(()).ok_or_else(|| io::Error::other("the WAL has an entry of an unknown format version"))
     }
 
-    fn stream(&mut self) -> io::Result<&mut Stream<Overlay>> {
+    fn stream(&mut self) -> io::Result<&mut Stream<StreamFiles>> {
         self.stream.as_mut().ok_or_else(|| io::Error::other("no stream is open"))
     }
 

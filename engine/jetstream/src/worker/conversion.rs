@@ -14,7 +14,8 @@ use crate::interface::OperationReply;
 use crate::replicas::replica::{Replica, Unproposed};
 use crate::replication::snapshot_transfer::{import_chunk, Stored, CHUNK_BYTES};
 use crate::storage::background::{drop_later, Pending};
-use crate::storage::block_files::{BlockFiles, StreamFiles};
+use crate::storage::block_files::BlockFiles;
+use crate::storage::stream_files::StreamFiles;
 use crate::worker::requests::store_failed;
 use crate::worker::StreamWorker;
 

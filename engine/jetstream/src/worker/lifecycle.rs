@@ -20,8 +20,9 @@ use crate::replicas::table::Replicas;
 use crate::replication::snapshot_transfer;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
 use crate::storage::background::drop_later;
-use crate::storage::block_files::{BlockFiles, StreamFiles};
+use crate::storage::block_files::BlockFiles;
 use crate::storage::directories::StreamDirs;
+use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::{is_sole_copy, Raft};
 
 const FINAL_CHECKPOINTS_MAX: usize = 64;

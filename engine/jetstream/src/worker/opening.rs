@@ -11,7 +11,7 @@ use natsfleet_streams::stream::{OpenError, Stream};
 
 use crate::interface::OperationReply;
 use crate::storage::background::Pending;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::stream_files::StreamFiles;
 use crate::worker::lifecycle::{FoundFiles, OpenRequest, Opened};
 use crate::worker::StreamWorker;
 
