@@ -8,7 +8,7 @@ PREVIOUS_RELEASE := d21e9285977d33a0c9c77be6c5a69be3bd9e615b
 OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
-# The engine's Cargo profile (engine/Cargo.toml). `release` takes several times as long to build, and is for what is shipped
+# The engine's Cargo profile (engine/Cargo.toml). `release` takes longer to build, and is for what is shipped
 # or measured. Set PROFILE=release to run any other target with it. Release 1.0.0 had LTO=thin for that, which still works.
 PROFILE ?= $(if $(filter wheel bench performance,$(MAKECMDGOALS))$(filter thin,$(LTO)),release,dev)
 SYSTEM := $(shell uname -s)
