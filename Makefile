@@ -10,7 +10,7 @@ OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 FUZZ_SECONDS ?= 300
 # The engine's Cargo profile (engine/Cargo.toml). `release` takes longer to build, and is for what is shipped
 # or measured. Set PROFILE=release to run any other target with it. Release 1.0.0 had LTO=thin for that, which still works.
-PROFILE ?= $(if $(filter wheel bench performance,$(MAKECMDGOALS))$(filter thin,$(LTO)),release,dev)
+PROFILE := $(if $(filter wheel bench performance,$(MAKECMDGOALS))$(filter thin,$(LTO)),release,dev)
 SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
