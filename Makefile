@@ -9,8 +9,9 @@ OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 # The engine's Cargo profile (engine/Cargo.toml). `release` takes longer to build, and is for what is shipped
-# or measured. Set PROFILE=release to run any other target with it. Release 1.0.0 had LTO=thin for that, which still works.
-PROFILE := $(if $(filter wheel bench performance,$(MAKECMDGOALS))$(filter thin,$(LTO)),release,dev)
+# or measured. Set PROFILE=release to run any other target with it. As in release 1.0.0, LTO=thin selects that build, and
+# LTO=off the quicker one.
+PROFILE := $(if $(filter thin,$(or $(LTO),$(if $(filter wheel bench performance,$(MAKECMDGOALS)),thin))),release,dev)
 SYSTEM := $(shell uname -s)
 BIN := $(VENV)/bin
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' engine/Cargo.toml)
