@@ -208,7 +208,7 @@ impl Consumer {
         ctx: &StreamContext<'_>,
     ) -> Self {
         let mut filter = build_filter(&config);
-        let position = Position::start(&config, initial_seqs, &mut filter, store, ctx);
+        let position = Position::start(&config, initial_seqs, store, ctx);
         let replay_to = store.totals().last_seq;
         filter.track_from(replay_to + 1);
         let mut consumer = Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup);

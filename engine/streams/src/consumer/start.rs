@@ -7,16 +7,47 @@ use crate::api::StreamContext;
 use crate::api::{ConsumerConfig, DeliverPolicy};
 use crate::encoding::times::parse_time;
 use crate::formats::Rule;
-use crate::store::{BlockStorage, Filter, LastMessages, Step, Store, Unfinished};
+use crate::store::{BlockStorage, Filter, LastMatch, LastMessages, Revision, Step, Store, Unfinished};
 
 /// The search for the messages with which a new consumer starts. It ends before the consumer is created.
 #[derive(Debug, Default)]
 pub(crate) struct InitialSearch {
-    running: Option<(LastMessages, InitialSeqs)>,
+    running: Option<Box<Running>>,
+}
+
+/// The filter is kept between steps, because building it takes time for each of its subjects.
+#[derive(Debug)]
+struct Running {
+    revision: Revision,
+    filter: Filter,
+    wanted: Wanted,
+    found: InitialSeqs,
+}
+
+/// The matching messages that a deliver policy needs, with the progress of the search for them.
+#[derive(Debug)]
+enum Wanted {
+    First,
+    Last(LastMatch),
+    LastPerSubject(LastMessages),
+}
+
+impl Wanted {
+    fn by(config: &ConsumerConfig, ctx: &StreamContext<'_>) -> Option<Self> {
+        let (is_exact, is_filtered) = (ctx.format.has(Rule::EXACT_START_POSITIONS), || !config.filters().is_empty());
+        match config.deliver_policy {
+            DeliverPolicy::ByStartTime if is_exact && is_filtered() => Some(Self::First),
+            DeliverPolicy::Last if !is_exact || is_filtered() => Some(Self::Last(LastMatch::default())),
+            DeliverPolicy::LastPerSubject if !has_only_last_messages(ctx) => {
+                Some(Self::LastPerSubject(LastMessages::default()))
+            }
+            _ => None,
+        }
+    }
 }
 
 impl InitialSearch {
-    /// Does one step. The result is empty unless the consumer needs a list of the last message of each subject.
+    /// Does one step. The result has the messages that [`Position::start`] needs for the deliver policy, if any.
     pub(crate) fn advance(
         &mut self,
         config: &ConsumerConfig,
@@ -24,17 +55,24 @@ impl InitialSearch {
         step: Step,
         ctx: &StreamContext<'_>,
     ) -> Result<InitialSeqs, Unfinished> {
-        if config.deliver_policy != DeliverPolicy::LastPerSubject || has_only_last_messages(ctx) {
-            return Ok(InitialSeqs::default());
+        let revision = store.revision();
+        self.running.take_if(|running| running.revision != revision);
+        let running = match &mut self.running {
+            Some(running) => running,
+            idle => {
+                let Some(wanted) = Wanted::by(config, ctx) else { return Ok(InitialSeqs::default()) };
+                let (filter, found) = (build_filter(config), InitialSeqs::default());
+                idle.insert(Box::new(Running { revision, filter, wanted, found }))
+            }
+        };
+        let Running { filter, wanted, found, .. } = &mut **running;
+        let push = |seq| found.push(seq);
+        match wanted {
+            Wanted::First => store.next_in_steps(filter, store.totals().first_seq, step)?.into_iter().for_each(push),
+            Wanted::Last(search) => search.advance_any(store, filter, step)?.into_iter().for_each(push),
+            Wanted::LastPerSubject(search) => store.continue_last_messages(search, filter, step, push)?,
         }
-        let filter = build_filter(config);
-        let running = self.running.take().filter(|(search, _)| store.can_continue(search));
-        let (mut search, mut seqs) = running.unwrap_or_else(|| (store.begin_last_messages(), Default::default()));
-        if store.continue_last_messages(&mut search, &filter, step, |seq| seqs.push(seq)).is_err() {
-            self.running = Some((search, seqs));
-            return Err(Unfinished);
-        }
-        Ok(seqs)
+        Ok(self.running.take().map(|running| running.found).unwrap_or_default())
     }
 }
 
@@ -48,7 +86,6 @@ impl Position {
     pub(super) fn start<B: BlockStorage>(
         config: &ConsumerConfig,
         initial_seqs: InitialSeqs,
-        filter: &mut Filter,
         store: &mut Store<B>,
         ctx: &StreamContext<'_>,
     ) -> Self {
@@ -56,22 +93,22 @@ impl Position {
         let (first, last, end) = (totals.first_seq, totals.last_seq, totals.last_seq + 1);
         let (is_exact, is_filtered) = (ctx.format.has(Rule::EXACT_START_POSITIONS), !config.filters().is_empty());
         let mut position = Self { policy: config.ack_policy, ..Self::default() };
+        let found = initial_seqs.iter_from(0).next();
         let next = match config.deliver_policy {
             DeliverPolicy::All => first,
             DeliverPolicy::New => end,
 
             // Format 1 starts at the end of the stream if the policy selects no message.
-            DeliverPolicy::Last if !is_exact => last_match(filter, store).unwrap_or(end),
+            DeliverPolicy::Last if !is_exact => found.unwrap_or(end),
             DeliverPolicy::ByStartSequence if !is_exact => config.opt_start_seq.clamp(first.min(end), end),
             DeliverPolicy::ByStartTime if !is_exact => seq_at_start_time(config, store),
             DeliverPolicy::LastPerSubject if !is_exact => position.limit_to(initial_seqs, last).unwrap_or(end),
 
-            DeliverPolicy::Last if is_filtered => last_match(filter, store).unwrap_or(first),
+            DeliverPolicy::Last if is_filtered => found.unwrap_or(first),
             DeliverPolicy::Last => last.max(first),
             DeliverPolicy::ByStartSequence => config.opt_start_seq.max(first),
             DeliverPolicy::ByStartTime => {
-                let first_match = store.next(filter, first).filter(|&seq| is_filtered && seq < last);
-                seq_at_start_time(config, store).max(first_match.unwrap_or(first))
+                seq_at_start_time(config, store).max(found.filter(|&seq| seq < last).unwrap_or(first))
             }
             DeliverPolicy::LastPerSubject if has_only_last_messages(ctx) => first,
             DeliverPolicy::LastPerSubject => position.limit_to(initial_seqs, last).unwrap_or_else(|| {
@@ -88,11 +125,6 @@ impl Position {
         (self.initial_seqs, self.initial_until) = (seqs, last_seq);
         self.initial_seqs.iter_from(0).next()
     }
-}
-
-fn last_match<B: BlockStorage>(filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
-    let all = filter.is_all().then_some(b">".as_slice());
-    filter.subjects().iter().map(AsRef::as_ref).chain(all).filter_map(|one| store.last_matching(one)).max()
 }
 
 fn seq_at_start_time<B: BlockStorage>(config: &ConsumerConfig, store: &mut Store<B>) -> u64 {

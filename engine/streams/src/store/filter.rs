@@ -175,6 +175,11 @@ impl Filter {
         }
     }
 
+    /// Returns about the [work](super::work) of `matches`, apart from reading the name.
+    pub(super) fn match_work(&self) -> u64 {
+        self.subjects.len().min(2 * FEW_SUBJECTS) as u64
+    }
+
     /// Like `matches`, but cached by subject ID. `name` is called only on a cache miss.
     #[inline]
     pub(super) fn matches_id<'a>(

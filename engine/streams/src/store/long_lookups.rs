@@ -4,23 +4,25 @@
 //! returns the result, which further calls return too. No message may be stored or removed meanwhile.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use natsfleet_core::subjects::subject;
 
 use super::files::BlockStorage;
+use super::filter_walk::FilterWalk;
 use super::selection::EFFORT_MIN;
 use super::subject_order::Walk;
 use super::work::{Step, Unfinished, MESSAGE_WORK};
 use super::{Filter, Halt, Store, Tally};
 use crate::encoding::json::{EncodedJson, Fields};
 
-/// Finds the newest message that matches a filter subject.
+/// Finds the newest message that matches a filter.
 ///
 /// It visits the matching subjects and scans the newest messages in turns, until either has the answer.
 #[derive(Debug, Default)]
 pub(crate) struct LastMatch {
-    walk: Walk,
+    walk: FilterWalk,
+    is_done: bool,
     /// The newest message of the visited subjects.
     newest: Option<u64>,
     /// The scan has found no match from this sequence on.
@@ -28,43 +30,55 @@ pub(crate) struct LastMatch {
 }
 
 impl LastMatch {
+    /// Like [`LastMatch::advance_any`], for one filter subject.
     pub(crate) fn advance(
         &mut self,
         store: &Store<impl BlockStorage>,
         filter: &[u8],
         step: Step,
     ) -> Result<Option<u64>, Unfinished> {
-        if !subject::has_wildcard(filter) {
-            return Ok(store.subject_by_name(filter).map(|subject| subject.last));
-        }
-        loop {
-            let turn = (&store.work, store.begin_step(4 * EFFORT_MIN));
-            let visited = store.subjects.continue_walk(filter, &mut self.walk, turn);
-            self.newest = self.newest.max(visited.map(|subject| subject.last).max());
-            if self.walk.is_done {
-                return Ok(self.newest);
-            }
-            if let Some(seq) = self.scan(store, filter) {
-                (self.newest, self.walk.is_done) = (Some(seq), true);
-                return Ok(Some(seq));
-            }
-            store.check_step(step)?;
+        match subject::has_wildcard(filter) {
+            true => self.advance_any(store, &Filter::new([filter]), step),
+            false => Ok(store.subject_by_name(filter).map(|subject| subject.last)),
         }
     }
 
+    pub(crate) fn advance_any(
+        &mut self,
+        store: &Store<impl BlockStorage>,
+        filter: &Filter,
+        step: Step,
+    ) -> Result<Option<u64>, Unfinished> {
+        while !self.is_done {
+            let visited = self.walk.advance(store, filter, store.begin_step(4 * EFFORT_MIN), |subject| {
+                self.newest = self.newest.max(Some(subject.last));
+                ControlFlow::Continue(())
+            });
+            if visited.is_ok() {
+                self.is_done = true;
+            } else if let Some(seq) = self.scan(store, filter) {
+                (self.newest, self.is_done) = (Some(seq), true);
+            } else {
+                store.check_step(step)?;
+            }
+        }
+        Ok(self.newest)
+    }
+
     /// Examines the next few messages, unless their index is evicted.
-    fn scan(&mut self, store: &Store<impl BlockStorage>, filter: &[u8]) -> Option<u64> {
+    fn scan(&mut self, store: &Store<impl BlockStorage>, filter: &Filter) -> Option<u64> {
         let end = self.scanned_from.unwrap_or(store.totals.last_seq + 1);
         let segment = &store.segments[store.segments.partition_point(|segment| segment.first < end).checked_sub(1)?];
         let index = segment.index()?;
+        let work = filter.match_work().max(1);
         self.scanned_from = Some(segment.first);
         for (examined, slot) in (0..segment.slot_from(end)).rev().enumerate() {
-            if examined as u64 == 4 * EFFORT_MIN {
+            if examined as u64 * work >= 4 * EFFORT_MIN {
                 self.scanned_from = Some(segment.seq(slot) + 1);
                 break;
             }
-            store.add_work(1);
-            if store.subjects.get(index.subject(slot)).is_some_and(|subject| subject::matches(filter, subject.name())) {
+            store.add_work(work);
+            if store.subjects.get(index.subject(slot)).is_some_and(|subject| filter.matches(subject.name())) {
                 return Some(segment.seq(slot));
             }
         }
@@ -100,9 +114,7 @@ impl TimeSearch {
 /// Finds the last message of each matching subject.
 #[derive(Debug, Default)]
 pub(crate) struct LastPerSubject {
-    /// The number of filter subjects whose walk is done.
-    walked: usize,
-    walk: Walk,
+    walk: FilterWalk,
     found: BTreeSet<u64>,
 }
 
@@ -115,17 +127,13 @@ impl LastPerSubject {
         (up_to, count_max): (u64, usize),
         step: Step,
     ) -> Result<&BTreeSet<u64>, Unfinished> {
-        let all = filter.is_all().then_some(b">".as_slice());
-        for one in filter.subjects().iter().map(AsRef::as_ref).chain(all).skip(self.walked) {
-            for subject in store.subjects.continue_walk(one, &mut self.walk, (&store.work, step)) {
-                self.found.extend(store.last_of(subject, up_to));
-                if self.found.len() > count_max {
-                    return Ok(&self.found);
-                }
+        self.walk.advance(store, filter, step, |subject| {
+            self.found.extend(store.last_of(subject, up_to));
+            match self.found.len() > count_max {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
             }
-            self.walk.is_done.then_some(()).ok_or(Unfinished)?;
-            (self.walked, self.walk) = (self.walked + 1, Walk::default());
-        }
+        })?;
         Ok(&self.found)
     }
 }

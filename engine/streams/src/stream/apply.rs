@@ -27,6 +27,8 @@ pub(super) struct Cursor {
     publish_bytes: usize,
     /// The search for the last sequence that the current publish expects.
     expected: LastMatch,
+    /// The current command, so that it is not decoded again in each step.
+    command: Option<Box<CommandRecord>>,
     initial_search: InitialSearch,
     /// The ranges that the current batch of an import has removed.
     removed_ranges: usize,
@@ -190,14 +192,17 @@ impl<B: BlockStorage> Stream<B> {
                 Some(loss) => self.apply_loss(&loss, out),
                 None => {
                     // The caller has stopped the group at an entry that `check_entry` refuses.
-                    if let Ok(mut record) = CommandRecord::read(body) {
+                    cursor.command = cursor.command.take().or_else(|| CommandRecord::read(body).ok().map(Box::new));
+                    if let Some(CommandRecord { command, .. }) = cursor.command.as_deref_mut() {
                         let search = (&mut cursor.initial_search, step);
-                        consumer_commands::find_initial_seqs(&mut record.command, search, contents, ctx)?;
-                        if let CommandV1::EndBatch(batch) = &record.command {
+                        consumer_commands::find_initial_seqs(command, search, contents, ctx)?;
+                        if let CommandV1::EndBatch(batch) = command {
                             batch.remove_ranges((&mut cursor.removed_ranges, step), contents, ctx)?;
                         }
-                        consumer_commands::pin_reads(&record.command, contents)?;
-                        self.apply_command(record, out);
+                        consumer_commands::pin_reads(command, contents)?;
+                    }
+                    if let Some(record) = cursor.command.take() {
+                        self.apply_command(*record, out);
                     }
                 }
             },

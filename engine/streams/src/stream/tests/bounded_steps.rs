@@ -186,6 +186,31 @@ fn last_per_subject_start_is_found_in_steps() {
     }
 }
 
+/// Only the first of these filter subjects matches. Each of the others has to look at all subjects.
+fn broad_filters(count: u64) -> Vec<String> {
+    ["a.3000.*".to_owned()].into_iter().chain((1..count).map(|number| format!("*.*.x{number}"))).collect()
+}
+
+#[test]
+fn start_with_many_filters_costs_their_sum_with_the_subjects_and_is_found_in_steps() {
+    for policy in ["last", "last_per_subject", "by_start_time"] {
+        let mut harness = Harness::new(json!({}));
+        harness.fill_groups(MESSAGES, 1, "");
+        // The response counts the pending messages in a step of the consumers.
+        harness.stream.set_step_work(100);
+        let mut config = json!({"deliver_policy": policy, "ack_policy": "none", "filter_subjects": broad_filters(500)});
+        if policy == "by_start_time" {
+            config["opt_start_time"] = json!("1970-01-01T00:00:00Z");
+        }
+        let entry = harness.entry_for(json!({"create_consumer": {"name": "c", "config": config}}));
+        let steps = harness.commit_in_steps(entry, json!({}));
+        assert!((2..100 * MESSAGES / STEP).contains(&steps), "{policy}: {steps}");
+        harness.stream.set_step_work(u64::MAX);
+        let sent = harness.fetch(r#"{"batch":5}"#);
+        assert!(sent.len() == 1 && sent[0].1.contains(".1.3001.1."), "{policy}: {sent:?}");
+    }
+}
+
 #[test]
 fn last_per_subject_start_is_counted_once_and_in_steps() {
     let mut harness = Harness::new(json!({}));
