@@ -36,7 +36,7 @@ from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBS
 from services.shared.process.signal_pipe import SignalPipe
 from services.shared.telemetry.log import Origin
 from services.supervisor.lifecycle.network_watch import NetworkWatch
-from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
+from services.supervisor.lifecycle.restarts import FAILED_STARTS_MAX, RestartSchedule
 from services.supervisor.lifecycle.role_process import RoleProcess, describe_exit, fork
 from services.supervisor.lifecycle.shutdown import RELEASE_TIMEOUT_NS, Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
@@ -189,9 +189,12 @@ class SupervisorLoop:
             self._network = None
             return
         if is_lost:
-            self._log.write("FTL", "All network interfaces are gone; exiting, so that a restart joins the new network")
-            self._exit_code = EXIT_FAILED
-            self._begin_shutdown()
+            self._fail("All network interfaces are gone; exiting, so that a restart joins the new network")
+
+    def _fail(self, reason: str) -> None:
+        self._log.write("FTL", reason)
+        self._exit_code = EXIT_FAILED
+        self._begin_shutdown()
 
     # Signals
 
@@ -296,9 +299,7 @@ class SupervisorLoop:
             case Failed() if self._serves_without(process):
                 self._log.write("ERR", record.text)
             case Failed():
-                self._log.write("FTL", record.text)
-                self._exit_code = EXIT_FAILED
-                self._begin_shutdown()
+                self._fail(record.text)
             case Finished() if self._shutdown is not None:
                 self._shutdown.on_released(process.spec.name)
             case Finished():
@@ -397,26 +398,16 @@ class SupervisorLoop:
         self._schedule_restart(process, exit_message, is_requested=is_requested)
 
     def _schedule_restart(self, process: RoleProcess, exit_message: str, *, is_requested: bool) -> None:
-        name = process.spec.name
-        now_ns = time.monotonic_ns()
-        decision = self._restarts.on_exit(
+        name, now_ns = process.spec.name, time.monotonic_ns()
+        delay_ns = self._restarts.on_exit(
             name, ready_since_ns=process.ready_since_ns, now_ns=now_ns, may_give_up=not self._serves_without(process)
         )
-        match decision:
-            case RestartAt():
-                wait_ms = (decision.at_ns - now_ns) // 1_000_000
-                self._log.write(
-                    "INF" if is_requested else "ERR",
-                    f"{exit_message}, restarting {f'in {wait_ms} ms' if wait_ms else 'immediately'}",
-                )
-            case GiveUp():
-                self._log.write("ERR", exit_message)
-                reason = f"it exited {decision.failed_starts} times before becoming ready"
-                self._log.write("FTL", f"Role {name} failed to start: {reason}")
-                self._exit_code = EXIT_FAILED
-                self._begin_shutdown()
-            case _:
-                assert_never(decision)
+        if delay_ns is None:
+            self._log.write("ERR", exit_message)
+            self._fail(f"Role {name} failed to start: it exited {FAILED_STARTS_MAX} times before becoming ready")
+        else:
+            when = f"in {delay_ns // 1_000_000} ms" if delay_ns else "immediately"
+            self._log.write("INF" if is_requested else "ERR", f"{exit_message}, restarting {when}")
 
     def _restart(self, name: str, incarnation: int) -> None:
         spec = self._specs[name]

@@ -10,50 +10,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from msgspec import Struct
-from msgspec.structs import replace
-
 MILLISECOND_NS: Final = 1_000_000
 FIRST_DELAY_NS: Final = 100 * MILLISECOND_NS
 DELAY_NS_MAX: Final = 10_000 * MILLISECOND_NS
 STABLE_NS: Final = 30_000 * MILLISECOND_NS
 """A role's crash history is reset once it has been ready for this long."""
 FAILED_STARTS_MAX: Final = 5
-
-
-class CrashHistory(Struct, frozen=True, kw_only=True):
-    """A role's consecutive crashes, and how many of them in a row happened before it was ready."""
-
-    crashes: int = 0
-    failed_starts: int = 0
-
-
-class RestartAt(Struct, frozen=True, kw_only=True):
-    """Restart the role at `at_ns`."""
-
-    at_ns: int
-    history: CrashHistory
-
-
-class GiveUp(Struct, frozen=True, kw_only=True):
-    """Stop restarting the role: it failed to start too many times."""
-
-    failed_starts: int
-
-
-def decide_restart(
-    history: CrashHistory, *, ready_since_ns: int | None, now_ns: int, may_give_up: bool = True
-) -> RestartAt | GiveUp:
-    """Decide whether and when to restart a role that just exited. `ready_since_ns` is None if it never became ready."""
-    if ready_since_ns is None:
-        updated = replace(history, crashes=history.crashes + 1, failed_starts=history.failed_starts + 1)
-    elif now_ns - ready_since_ns >= STABLE_NS:
-        updated = CrashHistory(crashes=1)
-    else:
-        updated = CrashHistory(crashes=history.crashes + 1)
-    if may_give_up and updated.failed_starts >= FAILED_STARTS_MAX:
-        return GiveUp(failed_starts=updated.failed_starts)
-    return RestartAt(at_ns=now_ns + backoff_ns(updated.crashes), history=updated)
 
 
 def backoff_ns(crashes: int) -> int:
@@ -67,23 +29,26 @@ def backoff_ns(crashes: int) -> int:
 class RestartSchedule:
     """The crash history and pending restart of each role."""
 
-    __slots__ = ("_due_ns", "_histories", "_incarnations")
-
     def __init__(self) -> None:
-        self._histories: dict[str, CrashHistory] = {}
+        self._crashes: Counter[str] = Counter()
+        self._failed_starts: Counter[str] = Counter()
+        """How many of a role's consecutive crashes in a row happened before it was ready."""
         self._due_ns: dict[str, int] = {}
         self._incarnations: Counter[str] = Counter()
 
-    def on_exit(
-        self, role: str, *, ready_since_ns: int | None, now_ns: int, may_give_up: bool = True
-    ) -> RestartAt | GiveUp:
-        """Record a crash and schedule a restart, unless the role has failed to start too often."""
-        history = self._histories.get(role, CrashHistory())
-        decision = decide_restart(history, ready_since_ns=ready_since_ns, now_ns=now_ns, may_give_up=may_give_up)
-        if isinstance(decision, RestartAt):
-            self._histories[role] = decision.history
-            self._due_ns[role] = decision.at_ns
-        return decision
+    def on_exit(self, role: str, *, ready_since_ns: int | None, now_ns: int, may_give_up: bool = True) -> int | None:
+        """Schedule a restart and return its delay in nanoseconds, or None if the role has failed to start too often.
+
+        `ready_since_ns` is None if the role never became ready.
+        """
+        was_stable = ready_since_ns is not None and now_ns - ready_since_ns >= STABLE_NS
+        self._crashes[role] = 1 if was_stable else self._crashes[role] + 1
+        self._failed_starts[role] = self._failed_starts[role] + 1 if ready_since_ns is None else 0
+        if may_give_up and self._failed_starts[role] >= FAILED_STARTS_MAX:
+            return None
+        delay_ns = backoff_ns(self._crashes[role])
+        self._due_ns[role] = now_ns + delay_ns
+        return delay_ns
 
     def pop_due(self, now_ns: int) -> dict[str, int]:
         """Remove the restarts that are due, and return each role's new incarnation number."""

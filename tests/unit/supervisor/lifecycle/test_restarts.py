@@ -5,20 +5,21 @@ from services.supervisor.lifecycle.restarts import (
     FAILED_STARTS_MAX,
     FIRST_DELAY_NS,
     STABLE_NS,
-    CrashHistory,
-    GiveUp,
-    RestartAt,
     RestartSchedule,
     backoff_ns,
-    decide_restart,
 )
 
 NOW = 1_000_000_000_000
 
 
+def crash(schedule: RestartSchedule, ready_since_ns: int | None, *, times: int = 1) -> list[int | None]:
+    return [schedule.on_exit("router", ready_since_ns=ready_since_ns, now_ns=NOW) for _ in range(times)]
+
+
 def test_first_restart_is_immediate() -> None:
-    decision = decide_restart(CrashHistory(), ready_since_ns=NOW - 5, now_ns=NOW)
-    assert decision == RestartAt(at_ns=NOW, history=CrashHistory(crashes=1))
+    schedule = RestartSchedule()
+    assert crash(schedule, NOW - 5) == [0]
+    assert schedule.next_deadline_ns() == NOW
 
 
 def test_backoff_doubles_up_to_limit() -> None:
@@ -38,30 +39,27 @@ def test_backoff_doubles_up_to_limit() -> None:
 
 
 def test_stable_role_resets_history() -> None:
-    decision = decide_restart(CrashHistory(crashes=7), ready_since_ns=NOW - STABLE_NS, now_ns=NOW)
-    assert decision == RestartAt(at_ns=NOW, history=CrashHistory(crashes=1))
+    schedule = RestartSchedule()
+    crash(schedule, NOW - 1, times=7)
+    assert crash(schedule, NOW - STABLE_NS) == [0]
+    assert crash(schedule, NOW - 1) == [FIRST_DELAY_NS]
 
 
 def test_gives_up_after_repeated_failed_starts() -> None:
-    history = CrashHistory()
-    for _ in range(FAILED_STARTS_MAX - 1):
-        decision = decide_restart(history, ready_since_ns=None, now_ns=NOW)
-        assert isinstance(decision, RestartAt)
-        history = decision.history
-    assert decide_restart(history, ready_since_ns=None, now_ns=NOW) == GiveUp(failed_starts=FAILED_STARTS_MAX)
+    *delays, last = crash(RestartSchedule(), None, times=FAILED_STARTS_MAX)
+    assert None not in delays
+    assert last is None
 
 
 def test_readiness_resets_failed_starts_but_not_backoff() -> None:
-    decision = decide_restart(CrashHistory(crashes=4, failed_starts=4), ready_since_ns=NOW - 1, now_ns=NOW)
-    assert decision == RestartAt(at_ns=NOW + backoff_ns(5), history=CrashHistory(crashes=5))
+    schedule = RestartSchedule()
+    crash(schedule, None, times=FAILED_STARTS_MAX - 1)
+    assert crash(schedule, NOW - 1) == [backoff_ns(FAILED_STARTS_MAX)]
+    assert None not in crash(schedule, None, times=FAILED_STARTS_MAX - 1)
 
 
 def test_role_that_becomes_ready_is_always_restarted() -> None:
-    history = CrashHistory()
-    for _ in range(100):
-        decision = decide_restart(history, ready_since_ns=NOW - 1, now_ns=NOW)
-        assert isinstance(decision, RestartAt)
-        history = decision.history
+    assert None not in crash(RestartSchedule(), NOW - 1, times=100)
 
 
 def test_schedule_backs_off_and_counts_incarnations_per_role() -> None:
