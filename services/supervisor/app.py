@@ -103,9 +103,10 @@ def run_node(launch: LaunchConfig) -> int:
     forked = _fork_roles(node.plan.roles, launch.preforked)
 
     # Send the roles their plans first, so that they start up while the remaining modules are imported.
-    running = {role.name: RoleProcess(role, process, incarnation=0) for role, process in forked.items()}
-    for process in running.values():
-        process.start(node.build_role_plan(process.spec, options=options, identity=identity, incarnation=0))
+    running = {}
+    for role, process in forked.items():
+        plan = node.build_role_plan(role, options=options, identity=identity, incarnation=0)
+        running[role.name] = RoleProcess(role, process, plan)
     from services.supervisor.event_loop import SupervisorLoop
     from services.supervisor.log.banner import monitor_lines
     from services.supervisor.reload.reloader import Reloader

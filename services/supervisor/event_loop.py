@@ -119,7 +119,7 @@ class SupervisorLoop:
         poller = select.poll()
         poller.register(signals.fileno(), select.POLLIN)
         by_channel = {process.channel.fd: process for process in self._running.values() if not process.is_closed}
-        by_output = {process.output_fileno(): process for process in self._running.values()}
+        by_output = {process.output_fd: process for process in self._running.values()}
         by_output.pop(-1, None)
         for fd, process in by_channel.items():
             poller.register(fd, select.POLLIN | (select.POLLOUT if process.channel.has_pending else 0))
@@ -410,13 +410,9 @@ class SupervisorLoop:
             self._log.write("INF" if is_requested else "ERR", f"{exit_message}, restarting {when}")
 
     def _restart(self, name: str, incarnation: int) -> None:
-        spec = self._specs[name]
-        process = RoleProcess(spec, fork(spec), incarnation=incarnation)
-        self._running[name] = process
-        options = self._reloads.options
-        process.start(
-            self._node.build_role_plan(spec, options=options, identity=self._identity, incarnation=incarnation)
-        )
+        spec, options = self._specs[name], self._reloads.options
+        plan = self._node.build_role_plan(spec, options=options, identity=self._identity, incarnation=incarnation)
+        self._running[name] = RoleProcess(spec, fork(spec), plan)
 
 
 def _now() -> str:

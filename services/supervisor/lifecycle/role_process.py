@@ -28,36 +28,19 @@ def fork(spec: RoleSpec) -> ForkedRole:
 class RoleProcess:
     """A running role. `ready_since_ns` and `kill_at_ns` are monotonic timestamps set by the event loop."""
 
-    __slots__ = (
-        "_output",
-        "_partial_line",
-        "channel",
-        "incarnation",
-        "is_closed",
-        "kill_at_ns",
-        "pid",
-        "ready_since_ns",
-        "spec",
-    )
-
-    def __init__(self, spec: RoleSpec, forked: ForkedRole, *, incarnation: int) -> None:
+    def __init__(self, spec: RoleSpec, forked: ForkedRole, plan: RolePlan) -> None:
+        """Send the role its plan and sockets."""
         self.pid = forked.pid
         self.spec = spec
-        self.incarnation = incarnation
+        self.incarnation = plan.incarnation
         self.channel = ControlChannel(forked.control)
         self.is_closed = False
         self.ready_since_ns: int | None = None
         self.kill_at_ns: int | None = None
-        self._output = forked.output
+        self.output_fd = forked.output
+        """The descriptor for the role's stdout and stderr, or -1 after EOF."""
         self._partial_line = b""
-
-    def start(self, plan: RolePlan) -> None:
-        """Send the role its plan and sockets. Call this only once."""
         send_plan(self.channel, plan)
-
-    def output_fileno(self) -> int:
-        """Return the descriptor for the role's stdout and stderr, or -1 after EOF."""
-        return self._output
 
     def send(self, record: ToRole) -> None:
         """Send a command to the role. Do nothing if the channel is closed."""
@@ -76,10 +59,10 @@ class RoleProcess:
 
     def read_output(self) -> list[str]:
         """Return the complete lines that the role wrote to stdout or stderr since the last call."""
-        if self._output < 0:
+        if self.output_fd < 0:
             return []
         try:
-            data = os.read(self._output, _READ_BYTES)
+            data = os.read(self.output_fd, _READ_BYTES)
         except BlockingIOError:
             return []
         if not data:
@@ -94,16 +77,10 @@ class RoleProcess:
     def drain(self) -> tuple[list[ToSupervisor], list[str]]:
         """Return the remaining control messages and output lines of a role that has exited."""
         records: list[ToSupervisor] = []
-        while not self.is_closed:
-            received = self.receive()
-            if not received and not self.is_closed:
-                break
+        while received := self.receive():
             records += received
         lines: list[str] = []
-        while self._output >= 0:
-            read = self.read_output()
-            if not read and self._output >= 0:
-                break
+        while read := self.read_output():
             lines += read
         return records, lines
 
@@ -118,9 +95,9 @@ class RoleProcess:
         self._close_output()
 
     def _close_output(self) -> None:
-        if self._output >= 0:
-            os.close(self._output)
-            self._output = -1
+        if self.output_fd >= 0:
+            os.close(self.output_fd)
+            self.output_fd = -1
 
 
 def describe_exit(status: int) -> str:
