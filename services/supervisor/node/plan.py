@@ -162,62 +162,33 @@ def client_listen_options(options: Options) -> ListenOptions:
 
 
 def _plan_listeners(options: Options) -> list[ListenerSpec]:
-    listeners = []
     if options.http_port != 0 and options.https_port != 0:
         ports = f"HTTP ({options.http_port}) and HTTPs ({options.https_port})"
         raise PlanError(f"Can't start monitoring: can't specify both {ports} ports")
     if options.https_port != 0 and options.tls is None:
         raise PlanError("Can't start monitoring: TLS cert and key required for HTTPS")
+    listeners, for_clients = [], client_listen_options(options)
+
+    def add(name: str, host: str, port: int, scheme: str, listen: ListenOptions = DEFAULT_LISTEN_OPTIONS) -> None:
+        listeners.append(ListenerSpec(name=name, host=host, port=port, scheme=scheme, listen_options=listen))
+
     if options.http_port != 0 or options.https_port != 0:
-        listeners.append(
-            ListenerSpec(
-                name=MONITORING_LISTENER,
-                host=options.http_host or options.host,
-                port=options.http_port or options.https_port,
-                scheme="http" if options.http_port != 0 else "https",
-            )
-        )
+        scheme = "http" if options.http_port != 0 else "https"
+        add(MONITORING_LISTENER, options.http_host or options.host, options.http_port or options.https_port, scheme)
     if options.profiling_port != 0:
-        listeners.append(
-            ListenerSpec(name=PROFILE_LISTENER, host=options.host, port=options.profiling_port, scheme="http")
-        )
+        add(PROFILE_LISTENER, options.host, options.profiling_port, "http")
     if (accounts := options.fleet.account_server) is not None:
-        scheme = "http" if accounts.tls is None else "https"
-        listeners.append(
-            ListenerSpec(name=ACCOUNT_SERVER_LISTENER, host=accounts.host, port=accounts.port, scheme=scheme)
-        )
-    listen_options = client_listen_options(options)
-    websocket = options.websocket
-    if websocket is not None and websocket.port != 0:
-        scheme = "ws" if websocket.tls is None else "wss"
-        listeners.append(
-            ListenerSpec(
-                name=WEBSOCKET_LISTENER,
-                host=websocket.host,
-                port=websocket.port,
-                scheme=scheme,
-                listen_options=listen_options,
-            )
-        )
+        add(ACCOUNT_SERVER_LISTENER, accounts.host, accounts.port, "http" if accounts.tls is None else "https")
+    if (websocket := options.websocket) is not None and websocket.port != 0:
+        add(WEBSOCKET_LISTENER, websocket.host, websocket.port, "ws" if websocket.tls is None else "wss", for_clients)
     if (mqtt := options.mqtt) is not None and mqtt.port != 0:
-        scheme = "mqtt" if mqtt.tls is None else "tls"
-        listeners.append(
-            ListenerSpec(
-                name=MQTT_LISTENER, host=mqtt.host, port=mqtt.port, scheme=scheme, listen_options=listen_options
-            )
-        )
-    cluster = options.cluster
-    if cluster is not None and cluster.port != 0:
-        listeners.append(ListenerSpec(name=CLUSTER_LISTENER, host=cluster.host, port=cluster.port, scheme="nats"))
-    gateway = options.gateway
-    if gateway is not None and gateway.port != 0:
-        listeners.append(ListenerSpec(name=GATEWAY_LISTENER, host=gateway.host, port=gateway.port, scheme="nats"))
-    leafnodes = options.leafnodes
-    if leafnodes is not None and leafnodes.port != 0:
-        listeners.append(ListenerSpec(name=LEAF_LISTENER, host=leafnodes.host, port=leafnodes.port, scheme="nats"))
-    scheme = "nats" if options.tls is None else "tls"
-    nats = ListenerSpec(
-        name=NATS_LISTENER, host=options.host, port=options.port, scheme=scheme, listen_options=listen_options
-    )
-    listeners.append(nats)
+        add(MQTT_LISTENER, mqtt.host, mqtt.port, "mqtt" if mqtt.tls is None else "tls", for_clients)
+    for name, block in (
+        (CLUSTER_LISTENER, options.cluster),
+        (GATEWAY_LISTENER, options.gateway),
+        (LEAF_LISTENER, options.leafnodes),
+    ):
+        if block is not None and block.port != 0:
+            add(name, block.host, block.port, "nats")
+    add(NATS_LISTENER, options.host, options.port, "nats" if options.tls is None else "tls", for_clients)
     return listeners

@@ -10,16 +10,11 @@ from collections.abc import Mapping
 
 from services.shared.config.options.node import Options
 from services.shared.files.git_commit import read_git_commit
-from services.shared.net.listeners import (
-    ListenError,
-    ListenOptions,
-    join_host_port,
-    open_listener,
-)
+from services.shared.net.listeners import Listener, ListenError, ListenOptions, open_listener
 from services.shared.role_link.fd_passing import make_rendezvous
 from services.supervisor.node.plan import ListenerSpec, NodePlan, PlanError, plan_node
 from services.supervisor.node.roles import ACCEPTS_LINKS, RoleSpec
-from services.supervisor.node.state import Node, OpenListener, Rendezvous
+from services.supervisor.node.state import Node, Rendezvous
 
 
 class StartError(Exception):
@@ -64,9 +59,7 @@ def open_node(
     )
 
 
-def _open_shared_listeners(
-    role: RoleSpec, plan: NodePlan, first: Mapping[str, OpenListener]
-) -> dict[str, OpenListener]:
+def _open_shared_listeners(role: RoleSpec, plan: NodePlan, first: Mapping[str, Listener]) -> dict[str, Listener]:
     """Open an additional router's sockets on the shared client ports. The kernel balances connections across them."""
     shared = (spec for spec in plan.listeners if spec.name in role.listeners)
     return {spec.name: _bind(spec, port=first[spec.name].port, listen_options=spec.listen_options) for spec in shared}
@@ -78,7 +71,7 @@ def write_pid_file(path: str) -> None:
         file.write(str(os.getpid()))
 
 
-def _open_listener(spec: ListenerSpec) -> OpenListener:
+def _open_listener(spec: ListenerSpec) -> Listener:
     port = spec.port
     if spec.listen_options.reuse_port:
         # A socket that shares its port would not detect a conflict with another program, so check first that the port
@@ -89,14 +82,8 @@ def _open_listener(spec: ListenerSpec) -> OpenListener:
     return _bind(spec, port=port, listen_options=spec.listen_options)
 
 
-def _bind(spec: ListenerSpec, *, port: int, listen_options: ListenOptions) -> OpenListener:
+def _bind(spec: ListenerSpec, *, port: int, listen_options: ListenOptions) -> Listener:
     try:
-        opened = open_listener(name=spec.name, host=spec.host, port=port, options=listen_options)
+        return open_listener(name=spec.name, host=spec.host, port=port, options=listen_options)
     except ListenError as error:
         raise StartError(spec.format_error(str(error))) from error
-    return OpenListener(
-        fd=opened.fd,
-        port=opened.port,
-        address=join_host_port(spec.host or "0.0.0.0", opened.port),
-        bound_host=opened.bound_host,
-    )

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from services.shared.config.options.node import Options
+from services.shared.net.listeners import Listener, join_host_port
 from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.role_link.fd_passing import RENDEZVOUS, sibling_rendezvous
 from services.supervisor.node.plan import NodePlan
@@ -24,15 +25,6 @@ class Rendezvous(Struct, frozen=True):
     role_end: int
 
 
-class OpenListener(Struct, frozen=True, kw_only=True):
-    """An open listening socket. `address` is the configured host with the port that was actually bound."""
-
-    fd: int
-    port: int
-    address: str
-    bound_host: str
-
-
 class Node(Struct, frozen=True, kw_only=True):
     """A started node.
 
@@ -43,8 +35,8 @@ class Node(Struct, frozen=True, kw_only=True):
     """
 
     plan: NodePlan
-    listeners: Mapping[str, OpenListener]
-    extra_router_listeners: Mapping[str, Mapping[str, OpenListener]]
+    listeners: Mapping[str, Listener]
+    extra_router_listeners: Mapping[str, Mapping[str, Listener]]
     rendezvous: Mapping[int, Rendezvous]
     is_separate: bool
     program: str
@@ -92,5 +84,5 @@ class Node(Struct, frozen=True, kw_only=True):
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The `host:port` of each listener, for logging."""
-        return {name: listener.address for name, listener in self.listeners.items()}
+        """The configured host of each listener with the port that was actually bound, for logging."""
+        return {name: join_host_port(each.host or "0.0.0.0", each.port) for name, each in self.listeners.items()}
