@@ -6,7 +6,7 @@ I/O errors here are logged as `[ERR]` and are not fatal. Only a failure to write
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from posixpath import normpath
 from urllib.parse import quote
 
@@ -17,7 +17,7 @@ from services.shared.config.urls import join_host_port
 from services.shared.process.maintenance import KEY_SUFFIX, MaintenanceKey
 from services.shared.process.readiness import SUPERVISOR, ReadinessRecord, RunDir
 from services.shared.process.role_plan import MONITORING_LISTENER
-from services.supervisor.log.writer import LogWriter
+from services.supervisor.log.writer import LogWriter, format_errno
 from services.supervisor.node.startup import write_pid_file
 from services.supervisor.node.state import Node
 
@@ -84,11 +84,8 @@ class StatusFiles:
 
     def write_key(self, key: MaintenanceKey) -> None:
         """Tell this user's tools how to reach the maintenance socket. Call `start` first."""
-        if self._run_dir is not None:
-            try:
-                self._run_dir.write_secret(self._name, KEY_SUFFIX, msgspec.json.encode(key))
-            except OSError as error:
-                self._log.write("ERR", f"Error writing the key of the maintenance socket: {error}")
+        secret, purpose = msgspec.json.encode(key), "writing the key of the maintenance socket"
+        self._change_run_dir(purpose, lambda run_dir: run_dir.write_secret(self._name, KEY_SUFFIX, secret))
 
     def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str, problem: str) -> None:
         """Write the role's readiness record."""
@@ -96,11 +93,7 @@ class StatusFiles:
 
     def mark_down(self, role: str) -> None:
         """Remove the role's readiness record."""
-        if self._run_dir is not None:
-            try:
-                self._run_dir.remove(role)
-            except OSError as error:
-                self._log.write("ERR", f"Error removing the readiness record of role {role}: {error}")
+        self._change_run_dir(f"removing the readiness record of role {role}", lambda run_dir: run_dir.remove(role))
 
     def apply_reload(self, options: Options) -> None:
         """Write the pid and ports files to the locations in the reloaded options."""
@@ -133,11 +126,7 @@ class StatusFiles:
     def close(self) -> None:
         """Remove all status files except the pid file, which nats-server also leaves behind."""
         self._remove_ports_file()
-        if self._run_dir is not None:
-            try:
-                self._run_dir.close()
-            except OSError as error:
-                self._log.write("ERR", f"Error removing readiness records: {error}")
+        self._change_run_dir("removing readiness records", RunDir.close)
 
     def _remove_ports_file(self) -> None:
         if not self._ports_path:
@@ -164,17 +153,19 @@ class StatusFiles:
         return entries
 
     def _write_record(self, record: ReadinessRecord) -> None:
-        if self._run_dir is None:
-            return
-        try:
-            self._run_dir.write(record)
-        except OSError as error:
-            self._log.write("ERR", f"Error writing the readiness record of role {record.role}: {error}")
+        purpose = f"writing the readiness record of role {record.role}"
+        self._change_run_dir(purpose, lambda run_dir: run_dir.write(record))
+
+    def _change_run_dir(self, purpose: str, change: Callable[[RunDir], None]) -> None:
+        if self._run_dir is not None:
+            try:
+                change(self._run_dir)
+            except OSError as error:
+                self._log.write("ERR", f"Error {purpose}: {error}")
 
 
 _PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "mqtt", "account_server")
 
 
 def _format_os_error(operation: str, error: OSError) -> str:
-    text = os.strerror(error.errno or 0)
-    return f"{operation} {error.filename}: {text[:1].lower()}{text[1:]}"
+    return f"{operation} {error.filename}: {format_errno(error)}"

@@ -118,7 +118,7 @@ class FileTarget:
         try:
             self._file = LogFile(options.log_file, rotate_at_bytes=options.log_size_limit_bytes)
         except OSError as error:
-            raise LogTargetError(f"error opening file: open {options.log_file}: {_format_errno(error)}") from error
+            raise LogTargetError(f"error opening file: open {options.log_file}: {format_errno(error)}") from error
 
     def write(self, level: Level, text: str, *, now_ns: int, origin: Origin = SUPERVISOR) -> None:
         """Append a line, and rotate the file if it has reached the size limit."""
@@ -143,9 +143,7 @@ class FileTarget:
         try:
             self._file.reopen()
         except OSError as error:
-            self._append(
-                "ERR", f'Unable to re-open logfile "{self._file.path}" ({_format_errno(error)})', now_ns=now_ns
-            )
+            self._append("ERR", f'Unable to re-open logfile "{self._file.path}" ({format_errno(error)})', now_ns=now_ns)
         else:
             self._append("INF", "File log re-opened", now_ns=now_ns)
         return True
@@ -163,7 +161,7 @@ class FileTarget:
             backup = file.rotate(suffix)
         except OSError as error:
             file.rotate_at_bytes *= 2
-            reason = f"({_format_errno(error)}), will attempt next rotation at size {file.rotate_at_bytes}"
+            reason = f"({format_errno(error)}), will attempt next rotation at size {file.rotate_at_bytes}"
             self._append("ERR", f'Unable to rotate logfile "{file.path}" {reason}', now_ns=now_ns)
             return
         file.rotate_at_bytes = self._options.log_size_limit_bytes
@@ -172,6 +170,7 @@ class FileTarget:
             self._append("INF", f'Purged log file "{purged}"', now_ns=now_ns)
 
 
-def _format_errno(error: OSError) -> str:
+def format_errno(error: OSError) -> str:
+    """Return the text of the error number in the form that Go gives it."""
     text = os.strerror(error.errno or 0)
     return text[:1].lower() + text[1:]
