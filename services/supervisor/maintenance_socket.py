@@ -67,7 +67,7 @@ class MaintenanceSocket:
                     response.sendall(self._format_info(self._reloads.options))
                     pass_link(self._node.rendezvous[1].role_end, LINK_ROLE, response)
                 elif received.request == b"changes":
-                    _respond_from_child(response, self._reloads.compare_with_files)
+                    _respond_from_child(response, self._reloads.reloader.compare_with_files)
                 elif received.request == b"reload" and is_serving:
                     self._reloads.reload(partial(_report_reload, response.dup()))
         except OSError as error:

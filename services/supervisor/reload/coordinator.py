@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
@@ -17,7 +18,6 @@ from services.supervisor.reload.result import ReloadError, ReloadResult
 from services.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
-    from services.shared.config.summary import ConfigChanges
     from services.supervisor.reload.certificates import CertificateWatch
 
 RELOAD_TIMEOUT_NS: Final = 2_000_000_000
@@ -28,44 +28,32 @@ Requester = Callable[[str], None]
 """Is told the error of the reload that it has asked for, or an empty string."""
 
 
-class PendingReload:
+class PendingReload(Struct, kw_only=True):
     """A reload that `roles` must apply by `deadline_ns`. `loaded_at_ns` identifies the reload.
 
     A reload is only logged and acknowledged once it is in effect. A dead or unresponsive role delays that by at most
     `RELOAD_TIMEOUT_NS`.
     """
 
-    __slots__ = ("_pending_roles", "deadline_ns", "level", "line", "loaded_at_ns", "requester")
-
-    def __init__(
-        self,
-        *,
-        roles: Iterable[str],
-        line: str,
-        loaded_at_ns: int,
-        now_ns: int,
-        requester: Requester | None = None,
-        level: Level = "INF",
-    ) -> None:
-        self._pending_roles = set(roles)
-        self.line = line
-        self.level: Level = level
-        self.loaded_at_ns = loaded_at_ns
-        self.deadline_ns = now_ns + RELOAD_TIMEOUT_NS
-        self.requester = requester
+    roles: set[str]
+    line: str
+    loaded_at_ns: int
+    deadline_ns: int
+    requester: Requester | None = None
+    level: Level = "INF"
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         """Record that a role has applied the reload identified by `loaded_at_ns`."""
         if loaded_at_ns == self.loaded_at_ns:
-            self._pending_roles.discard(role)
+            self.roles.discard(role)
 
     def on_role_exit(self, role: str) -> None:
         """Stop waiting for a role that exited. It will be restarted with the new options."""
-        self._pending_roles.discard(role)
+        self.roles.discard(role)
 
     def is_complete(self, *, now_ns: int) -> bool:
         """Return whether every role has applied the reload or the deadline has passed."""
-        return not self._pending_roles or now_ns >= self.deadline_ns
+        return not self.roles or now_ns >= self.deadline_ns
 
 
 class ReloadCoordinator:
@@ -81,7 +69,7 @@ class ReloadCoordinator:
         wall_ns: Callable[[], int],
         monotonic_ns: Callable[[], int],
     ) -> None:
-        self._reloader = reloader
+        self.reloader = reloader
         self._running = running
         self._log = log
         self._status_files = status_files
@@ -94,12 +82,12 @@ class ReloadCoordinator:
     @property
     def options(self) -> Options:
         """The most recently loaded options."""
-        return self._reloader.options
+        return self.reloader.options
 
     def reload(self, requester: Requester | None = None) -> None:
         """Reread the configuration. The outcome is logged and sent to `requester`."""
         try:
-            reloaded = self._reloader.reload(wall_ns=self._wall_ns())
+            reloaded = self.reloader.reload(wall_ns=self._wall_ns())
         except ReloadError as error:
             self._log.write("ERR", f"Failed to reload server configuration: {error}")
             self._report(replace(self._rejections, reload_error=error.summary))
@@ -108,13 +96,9 @@ class ReloadCoordinator:
         self._report(replace(self._rejections, reload_error=""))
         self._broadcast(reloaded, requester)
 
-    def compare_with_files(self) -> ConfigChanges:
-        """Return what a reload would do. Call this only in a child process."""
-        return self._reloader.compare_with_files()
-
     def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
-        updated = self._reloader.update_accounts(request.tokens, request.parsed)
+        updated = self.reloader.update_accounts(request.tokens, request.parsed)
         if self._pending is None and updated.changes is not None and not updated.changes.names:
             self._respond(requester)
         else:
@@ -146,10 +130,10 @@ class ReloadCoordinator:
             self._certificates = None
             self._report_certificates("")
             return
-        watch = self._certificates = self._certificates or self._reloader.watch_certificates()
+        watch = self._certificates = self._certificates or self.reloader.watch_certificates()
         if now_ns >= watch.due_ns:
             if renewed := watch.poll(self.options, now_ns=now_ns, wall_ns=self._wall_ns()):
-                self._reloader.replace_options(renewed.options)
+                self.reloader.replace_options(renewed.options)
                 self._broadcast(renewed, None, only_certificates=True)
             self._report_certificates(watch.error)
 
@@ -179,10 +163,10 @@ class ReloadCoordinator:
             self._status_files.apply_reload(reloaded.options)
         loaded_at_ns = self._wall_ns()
         self._pending = PendingReload(
-            roles=self._running,
+            roles=set(self._running),
             line=final_line,
             loaded_at_ns=loaded_at_ns,
-            now_ns=self._monotonic_ns(),
+            deadline_ns=self._monotonic_ns() + RELOAD_TIMEOUT_NS,
             requester=requester,
             level=reloaded.level,
         )

@@ -6,7 +6,7 @@ from services.supervisor.reload.coordinator import RELOAD_TIMEOUT_NS, PendingRel
 
 
 def make_pending_reload(*roles: str) -> PendingReload:
-    return PendingReload(roles=roles, line="Reloaded", loaded_at_ns=7, now_ns=100)
+    return PendingReload(roles=set(roles), line="Reloaded", loaded_at_ns=7, deadline_ns=100 + RELOAD_TIMEOUT_NS)
 
 
 def test_reload_completes_when_all_roles_apply_it() -> None:
