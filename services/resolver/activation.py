@@ -18,8 +18,6 @@ from services.shared.process.control import ApplyJwts, ReloadOutcome
 
 
 class _Batch:
-    __slots__ = ("attempt", "error", "tokens")
-
     def __init__(self) -> None:
         self.tokens: dict[str, str] = {}
         self.attempt: trio.Event | None = None

@@ -42,17 +42,6 @@ class ClaimsResult(Struct, frozen=True, kw_only=True):
 class ClaimsHandler:
     """Serves claims requests from a store. `server` returns the `server` object for each response."""
 
-    __slots__ = (
-        "_active_token",
-        "_is_active",
-        "_operator_keys",
-        "_operators",
-        "_profile",
-        "_server",
-        "_store",
-        "system_account",
-    )
-
     def __init__(
         self,
         store: ClaimsStore,

@@ -14,8 +14,6 @@ _CRLF: Final = b"\r\n"
 class MessageParser:
     """Buffers partial input. `pongs` counts the PONGs received."""
 
-    __slots__ = ("_buffer", "pongs")
-
     def __init__(self) -> None:
         self._buffer = bytearray()
         self.pongs = 0

@@ -25,8 +25,6 @@ class StoreFullError(Exception):
 class ClaimsStore:
     """JWTs by account, written through to the directory if there is one."""
 
-    __slots__ = ("_clock_s", "_digest", "_directory", "_expires_s", "_last_used_s", "_tokens")
-
     def __init__(self, directory: ResolverDirectory | None, clock_s: Callable[[], float] = lambda: 0.0) -> None:
         """Load the directory; may raise OSError. `clock_s` is the clock for cache TTLs."""
         self._directory = directory

@@ -54,8 +54,6 @@ def _monitor_url(options: Options, ports: Mapping[str, int]) -> str:
 class StatusFiles:
     """Maintains a node's status files. `run_dir` is None if the directory could not be created."""
 
-    __slots__ = ("_log", "_name", "_node", "_ports_path", "_run_dir")
-
     def __init__(self, node: Node, log: LogWriter, run_dir: RunDir | None) -> None:
         self._node = node
         self._log = log

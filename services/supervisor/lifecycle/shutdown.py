@@ -37,8 +37,6 @@ class Shutdown:
     The stages begin once the roles in `releasing` have ended their MQTT sessions.
     """
 
-    __slots__ = ("_deadlines", "_forced", "_killed", "_release_deadline_ns", "_releasing", "_specs")
-
     def __init__(self, specs: Mapping[str, RoleSpec], *, releasing: Iterable[str] = (), now_ns: int = 0) -> None:
         self._specs = specs
         self._deadlines: dict[str, int] = {}

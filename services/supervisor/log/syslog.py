@@ -80,8 +80,6 @@ def connect_syslog(url: str, *, ident: str, pid: int) -> SyslogConnection:
 class SyslogConnection:
     """A `LogTarget` that sends lines to a syslog daemon."""
 
-    __slots__ = ("_dropped", "_endpoint", "_host", "_ident", "_pending", "_pid", "_retry_at_ns", "_socket")
-
     def __init__(self, endpoint: Endpoint, sock: socket.socket, *, ident: str, pid: int) -> None:
         self._endpoint = endpoint
         self._socket: socket.socket | None = sock

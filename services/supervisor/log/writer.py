@@ -44,8 +44,6 @@ class LogTarget(Protocol):
 class LogWriter:
     """Writes log lines to the configured target, tagged with `pid` and, for syslog, `ident`."""
 
-    __slots__ = ("_as_json", "_ident", "_options", "_pid", "_target")
-
     def __init__(self, options: LogOptions, *, pid: int, ident: str, as_json: bool = False) -> None:
         self._as_json = as_json
         self._pid = pid
@@ -109,8 +107,6 @@ class LogWriter:
 
 class FileTarget:
     """A log file with size-based rotation. Only the constructor raises LogTargetError."""
-
-    __slots__ = ("_file", "_formatter", "_options")
 
     def __init__(self, options: LogOptions, formatter: LineFormatter) -> None:
         self._options = options

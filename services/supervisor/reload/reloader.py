@@ -43,8 +43,6 @@ class Reloader:
     `check_options` raises ConfigError if a role would not start with some options.
     """
 
-    __slots__ = ("_accounts", "_check_options", "_files", "_log", "_reload_config", "options")
-
     def __init__(
         self,
         options: Options,
