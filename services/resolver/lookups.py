@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import Final, Protocol
+from typing import Final
 
 import httpx
 import trio
@@ -31,14 +31,6 @@ class FetchError(Exception):
     """A JWT could not be fetched. The message gives the reason."""
 
 
-class Lookups(Protocol):
-    """Other servers' resolvers, or a URL."""
-
-    async def find(self, account: str, *, timeout_s: float) -> str:
-        """Return an account's unverified JWT. Raise FetchError."""
-        ...
-
-
 class PeerLookups:
     """Pending lookups. `publish` sends a request with a reply subject under `inbox`."""
 
@@ -49,7 +41,7 @@ class PeerLookups:
         self._pending = PendingRequests[Message]()
 
     async def find(self, account: str, *, timeout_s: float) -> str:
-        """Return an account's JWT. Raise FetchError if no server has it."""
+        """Return an account's unverified JWT. Raise FetchError if no server has it."""
         reply, reason = f"{self._inbox}.{next(self._request_ids)}", "fetching jwt timed out"
         with self._pending.expect(reply) as replies, trio.move_on_after(timeout_s) as waiting:
             self._publish(f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP", reply)
@@ -88,12 +80,8 @@ class UrlLookups:
         """Close the connection pool."""
         await self._client.aclose()
 
-    async def probe(self, *, timeout_s: float) -> None:
-        """Check that the server responds. Raise FetchError if it does not."""
-        await self.find("", timeout_s=timeout_s)
-
     async def find(self, account: str, *, timeout_s: float) -> str:
-        """Return an account's JWT. Raise FetchError. The timeout includes any redirects."""
+        """Return an account's unverified JWT. Raise FetchError. The timeout includes any redirects."""
         address = self._base + account
         try:
             with trio.move_on_after(timeout_s):

@@ -13,12 +13,12 @@ from services.resolver.activation import AccountActivator
 from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
 from services.resolver.link import RouterLink
 from services.resolver.loader import AccountLoader
-from services.resolver.lookups import FetchError, Lookups, PeerLookups
+from services.resolver.lookups import FetchError, PeerLookups, UrlLookups
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore
 from services.shared.config.jwt.active_accounts import accounts_named_by_links
 from services.shared.config.options.node import Options
-from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
+from services.shared.config.options.operators import ResolverDirectory
 from services.shared.files.jwt_store import decode_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.control import (
@@ -50,7 +50,6 @@ from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.resolver.account_server.listener import AccountServer
-    from services.resolver.lookups import UrlLookups
     from services.resolver.relay import Relay
 
 SECOND_NS: Final = 1_000_000_000
@@ -87,7 +86,7 @@ class Resolver:
         self._peer_lookups = PeerLookups(
             self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
         )
-        self._url_lookups = _create_url_lookups(operators) if operators.url else None
+        self._url_lookups = UrlLookups(operators.url, operators.url_tls) if operators.url else None
         self._account_server: AccountServer | None = None
         self._account_server_fd = plan.sockets.get(ACCOUNT_SERVER_LISTENER)
         self._pack_received = trio.Event()
@@ -169,7 +168,7 @@ class Resolver:
         await self._link.is_up.wait()
         if self._url_lookups is not None:
             try:
-                await self._url_lookups.probe(timeout_s=self._timeout_s)
+                await self._url_lookups.find("", timeout_s=self._timeout_s)  # checks that the server responds
             except FetchError as error:
                 self._channel.send(Failed(text=str(error)))
                 return
@@ -239,7 +238,7 @@ class Resolver:
         if self._url_lookups is None:
             return
         try:
-            before, self._url_lookups = self._url_lookups, _create_url_lookups(options.operators)
+            before, self._url_lookups = self._url_lookups, UrlLookups(options.operators.url, options.operators.url_tls)
         except (OSError, ValueError) as error:
             self._log.error(f"Failed to reload resolver_tls, keeping the previous settings: {error}")
             return
@@ -264,7 +263,7 @@ class Resolver:
     async def _find(self, account: str) -> str:
         if not is_public(account, KeyKind.ACCOUNT):  # it becomes part of a subject or a URL
             raise FetchError(f"not an account key: {quote(account)}")
-        lookups: Lookups = self._url_lookups or self._peer_lookups
+        lookups = self._url_lookups or self._peer_lookups
         return await lookups.find(account, timeout_s=self._timeout_s)
 
     async def _look_up(self, account: str) -> None:
@@ -372,10 +371,3 @@ class Resolver:
         self._pack_received.set()
         self._pack_deadline = trio.current_time() + self._timeout_s
         return ClaimsResult(changes=self._handler.merge(decode_jwt(message.payload))) if message.payload else None
-
-
-def _create_url_lookups(operators: OperatorOptions) -> UrlLookups:
-    """Create the URL resolver's client. Raise OSError or ValueError for invalid certificates."""
-    from services.resolver.lookups import UrlLookups  # Lazy import of the HTTP client.
-
-    return UrlLookups(operators.url, operators.url_tls)
