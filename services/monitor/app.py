@@ -83,7 +83,8 @@ async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], 
 
 def run(plan: RolePlan) -> int:
     """Serve until the supervisor stops the role, and return the exit code."""
-    channel = ControlChannel(plan.control) if plan.control is not None else None
+    assert plan.control is not None, "a role receives its plan over that channel"
+    channel = ControlChannel(plan.control)
     log = create_logger(plan, channel)
     os.nice(NICENESS)
     schedule_batch()
@@ -95,23 +96,15 @@ def run(plan: RolePlan) -> int:
         https = plan.options.tls if plan.options.https_port else None
         tls_context = build_tls_context(https) if https is not None else None
     except (OSError, ValueError) as error:
-        return _report_start_failure(channel, log, f"Can't start monitoring: {error}")
+        channel.send(Failed(text=f"Can't start monitoring: {error}"))
+        return 1
     # asyncio.run would delay shutdown by waiting for in-flight requests. No cleanup is needed: the process exits when
     # this function returns.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
     loop.run_until_complete(_serve(plan, channel, log, apps, tls_context, router, console))
-    if channel is not None:
-        channel.finish()
+    channel.finish()
     return 0
-
-
-def _report_start_failure(channel: ControlChannel | None, log: Logger, text: str) -> int:
-    if channel is None:
-        log.fatal(text)
-    else:
-        channel.send(Failed(text=text))
-    return 1
 
 
 def _build_apps(
@@ -152,7 +145,7 @@ def _build_site(plan: RolePlan, servers: ServerQueryClient, console: OnDemand, l
 
 async def _serve(
     plan: RolePlan,
-    channel: ControlChannel | None,
+    channel: ControlChannel,
     log: Logger,
     apps: dict[str, uvicorn.Config],
     tls_context: SSLContext | None,
@@ -163,7 +156,7 @@ async def _serve(
 
     def on_started(name: str) -> None:
         starting.discard(name)
-        if not starting and channel is not None:
+        if not starting:
             channel.send(Ready())
 
     servers = {
@@ -178,16 +171,12 @@ async def _serve(
     ]
     if (otlp := plan.options.fleet.otlp) is not None:
         tasks.append(asyncio.create_task(_export_spans(otlp, router, log)))
-    if not servers and channel is not None:
+    if not servers:
         channel.send(Ready())
     if plan.is_separate or MONITORING_LISTENER in apps or otlp is not None:
         tasks.append(asyncio.create_task(router.keep_connected()))
-    if channel is not None:
-        tasks.append(
-            asyncio.create_task(
-                serve_control(channel, partial(_apply_reload, servers.get(MONITORING_LISTENER), console, log))
-            )
-        )
+    on_reload = partial(_apply_reload, servers.get(MONITORING_LISTENER), console, log)
+    tasks.append(asyncio.create_task(serve_control(channel, on_reload)))
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()  # re-raise the task's exception

@@ -55,7 +55,6 @@ class Link:
         self._connect = connect
         self._inbox = f"_INBOX.{os.urandom(11).hex()}"
         self._request_count = 0
-        self._closed = False
         self._pending: dict[str, asyncio.Queue[bytes | LinkLostError]] = {}
         """The replies to each request, by reply subject."""
         self._subscriptions: dict[bytes, tuple[str, Callable[[bytes], None]]] = {}
@@ -91,8 +90,6 @@ class Link:
             try:
                 await self._send_request(subject, body, on_reply, timeout_s=timeout_s)
             except RouterDisconnectedError:
-                if self._closed:
-                    raise
                 await self._send_request(subject, body, on_reply, timeout_s=timeout_s)
 
     async def _send_request(self, subject: str, body: bytes, on_reply: ReplyHandler, *, timeout_s: float) -> None:
@@ -119,19 +116,6 @@ class Link:
         await self._open_writer()
         if self._reader_task is not None:
             await asyncio.wait([self._reader_task])
-
-    async def close(self) -> None:
-        """Close the link and fail all pending requests."""
-        self._closed = True
-        if self._reader_task is not None:
-            self._reader_task.cancel()
-        if self._writer is not None:
-            self._writer.close()
-        self._fail_pending()
-
-    def _fail_pending(self) -> None:
-        for replies in self._pending.values():
-            replies.put_nowait(RouterDisconnectedError("the router disconnected"))
 
     async def _open_writer(self) -> asyncio.StreamWriter:
         async with self._connect_lock:
@@ -160,7 +144,8 @@ class Link:
         finally:
             self._writer = None
             writer.close()
-            self._fail_pending()
+            for replies in self._pending.values():
+                replies.put_nowait(RouterDisconnectedError("the router disconnected"))
 
     async def _read_message(self, reader: asyncio.StreamReader, operation: bytes, arguments: list[bytes]) -> None:
         line = parse_message_line(operation, arguments)

@@ -88,7 +88,6 @@ def test_replies_are_matched_to_requests() -> None:
             *(link.request(f"s.{index}", b"%d" % index, timeout_s=5) for index in range(200))
         )
         assert replies == [b"s.%d %d" % (index, index) for index in range(200)]
-        await link.close()
 
     run(test)
 
@@ -112,7 +111,6 @@ def test_gather_stops_when_handler_returns_true() -> None:
         assert replies == [b"a", b"b"]
         await link.gather("unheard", b"", on_reply, timeout_s=0.01)
         assert replies == [b"a", b"b"], "a timeout must not add replies"
-        await link.close()
 
     run(test)
 
@@ -121,7 +119,6 @@ def test_request_is_retried_after_disconnect() -> None:
     async def test() -> None:
         link = Link(FakeRouter(hang_up, echo).connect)
         assert await link.request("s", b"x", timeout_s=5) == b"s x"
-        await link.close()
 
     run(test)
 
@@ -148,7 +145,6 @@ def test_request_times_out() -> None:
         link = Link(FakeRouter(never_reply).connect)
         with pytest.raises(LinkTimeoutError):
             await link.request("s", b"", timeout_s=0.01)
-        await link.close()
 
     run(test)
 
@@ -159,26 +155,6 @@ def test_no_responders_or_invalid_reply_raises(serve: Serve) -> None:
         link = Link(FakeRouter(serve).connect)
         with pytest.raises(LinkLostError):
             await link.request("s", b"", timeout_s=5)
-        await link.close()
-
-    run(test)
-
-
-def test_close_fails_pending_requests() -> None:
-    async def test() -> None:
-        received = asyncio.Event()
-
-        async def signal_received(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await read_request(reader)
-            received.set()
-            await reader.read()
-
-        link = Link(FakeRouter(signal_received, echo).connect)
-        waiting = asyncio.create_task(link.request("s", b"", timeout_s=60))
-        await received.wait()
-        await link.close()
-        with pytest.raises(LinkLostError):
-            await waiting
 
     run(test)
 
@@ -205,6 +181,5 @@ def test_error_in_a_handler_fails_only_its_request() -> None:
         with pytest.raises(KeyError):
             await link.gather("s", b"", fail, timeout_s=5)
         assert await link.request("s", b"x", timeout_s=5) == b"s x"
-        await link.close()
 
     run(test)
