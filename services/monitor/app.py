@@ -12,8 +12,8 @@ from typing import Final
 
 import uvicorn
 
-from services.monitor.cluster.endpoints import ClusterEndpoints
-from services.monitor.explain import ExplainEndpoints
+from services.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
+from services.monitor.explain import why_delivery, why_permission
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.on_demand import OnDemand
 from services.monitor.system.client import ServerQueryClient
@@ -133,13 +133,11 @@ def _build_site(plan: RolePlan, servers: ServerQueryClient, console: OnDemand, l
     log.on_internal_error = metrics.count_internal_error
     site.add_route("/metrics", metrics.serve)
     console.add_routes(site)
-    explain = ExplainEndpoints(servers)
-    site.add_route("/why/permission", explain.permission)
-    site.add_route("/why/delivery", explain.delivery)
-    cluster = ClusterEndpoints(servers)
-    site.add_route("/safe-to-stop", cluster.safe_to_stop)
-    site.add_route("/why/quorum", cluster.why_quorum)
-    site.add_route("/why/stall", cluster.why_stall)
+    site.add_route("/why/permission", partial(why_permission, servers))
+    site.add_route("/why/delivery", partial(why_delivery, servers))
+    site.add_route("/safe-to-stop", partial(safe_to_stop, servers))
+    site.add_route("/why/quorum", partial(why_quorum, servers))
+    site.add_route("/why/stall", partial(why_stall, servers))
     return site
 
 

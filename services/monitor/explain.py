@@ -21,52 +21,48 @@ _RECEIVER: Final = record({"account": text}, server_id=text)
 _DELIVERY: Final = record({"cases": list_of(record({"receivers": list_of(_RECEIVER)}, subject=text))})
 
 
-class ExplainEndpoints:
-    """HTTP handlers for `/why/permission` and `/why/delivery`."""
+async def why_permission(servers: ServerQueryClient, request: Request) -> HttpResponse:
+    """Serve `/why/permission?user=..&subject=..&op=pub|sub`, with an optional `queue` for subscriptions."""
+    return render_reply((await servers.query("WHYPERMISSION", _parse_options(request, PERMISSION_PARAMS)))[0])
 
-    def __init__(self, servers: ServerQueryClient) -> None:
-        self._servers = servers
 
-    async def permission(self, request: Request) -> HttpResponse:
-        """Serve `/why/permission?user=..&subject=..&op=pub|sub`, with an optional `queue` for subscriptions."""
-        return render_reply((await self._servers.query("WHYPERMISSION", _parse_options(request, PERMISSION_PARAMS)))[0])
+async def why_delivery(servers: ServerQueryClient, request: Request) -> HttpResponse:
+    """Serve `/why/delivery?account=..&subject=..`.
 
-    async def delivery(self, request: Request) -> HttpResponse:
-        """Serve `/why/delivery?account=..&subject=..`.
+    Each next-hop server is queried for its receivers, which are listed under `there`.
+    """
+    options = _parse_options(request, DELIVERY_PARAMS)
+    options["account"] = await resolve_account(servers, options["account"])
+    reply = (await servers.query("WHYDELIVERY", options, shape=_DELIVERY))[0]
+    data = reply.data
+    if data:
+        hops = [
+            (receiver, case.get("subject", ""))
+            for case in data["cases"]
+            for receiver in case["receivers"]
+            if receiver.get("server_id")
+        ]
+        results = await asyncio.gather(
+            *(_query_remote_receivers(servers, receiver, subject) for receiver, subject in hops)
+        )
+        for (receiver, _), remote in zip(hops, results, strict=True):
+            receiver |= remote
+        reply = replace(reply, raw_json=encode_json(data))
+    return render_reply(reply)
 
-        Each next-hop server is queried for its receivers, which are listed under `there`.
-        """
-        options = _parse_options(request, DELIVERY_PARAMS)
-        options["account"] = await resolve_account(self._servers, options["account"])
-        reply = (await self._servers.query("WHYDELIVERY", options, shape=_DELIVERY))[0]
-        data = reply.data
-        if data:
-            hops = [
-                (receiver, case.get("subject", ""))
-                for case in data["cases"]
-                for receiver in case["receivers"]
-                if receiver.get("server_id")
-            ]
-            results = await asyncio.gather(
-                *(self._query_remote_receivers(receiver, subject) for receiver, subject in hops)
-            )
-            for (receiver, _), remote in zip(hops, results, strict=True):
-                receiver |= remote
-            reply = replace(reply, raw_json=encode_json(data))
-        return render_reply(reply)
 
-    async def _query_remote_receivers(self, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
-        options = {"account": receiver["account"], "subject": subject, "arrived": True}
-        try:
-            [reply] = await self._servers.query("WHYDELIVERY", options, server=receiver["server_id"], shape=_DELIVERY)
-        except NoSuchServerError:
-            return {"unknown": "the server is not reachable from this monitoring port"}
-        data = reply.data
-        if not data:
-            return {"unknown": reply.error}  # the server is down or does not support the request
-        queue = receiver.get("queue")
-        receivers = [entry for case in data["cases"] for entry in case["receivers"]]
-        return {"there": [entry for entry in receivers if entry.get("queue") == queue]}
+async def _query_remote_receivers(servers: ServerQueryClient, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
+    options = {"account": receiver["account"], "subject": subject, "arrived": True}
+    try:
+        [reply] = await servers.query("WHYDELIVERY", options, server=receiver["server_id"], shape=_DELIVERY)
+    except NoSuchServerError:
+        return {"unknown": "the server is not reachable from this monitoring port"}
+    data = reply.data
+    if not data:
+        return {"unknown": reply.error}  # the server is down or does not support the request
+    queue = receiver.get("queue")
+    receivers = [entry for case in data["cases"] for entry in case["receivers"]]
+    return {"there": [entry for entry in receivers if entry.get("queue") == queue]}
 
 
 def _parse_options(request: Request, names: tuple[str, ...]) -> dict[str, str]:

@@ -29,7 +29,7 @@ ENDPOINTS: Final = (
     Endpoint("/connz", "CONNZ", query.parse_connz, "/connz"),
     Endpoint("/subsz", "SUBSZ", query.parse_subsz, "/subsz"),
     Endpoint("/subscriptionsz", "SUBSZ", query.parse_subsz, "/subsz"),
-    Endpoint("/routez", "ROUTEZ", query.parse_routez, "/routez"),
+    Endpoint("/routez", "ROUTEZ", query.parse_subscriptions, "/routez"),
     Endpoint("/gatewayz", "GATEWAYZ", query.parse_gatewayz, "/gatewayz"),
     Endpoint("/leafz", "LEAFZ", query.parse_leafz, "/leafz"),
     Endpoint("/accountz", "ACCOUNTZ", query.parse_accountz, "/accountz"),

@@ -15,8 +15,8 @@ _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 _INT: Final = re.compile(r"[+-]?[0-9]+", re.ASCII)
 _UINT: Final = re.compile(r"[0-9]+", re.ASCII)
-_INT_MAX: Final = (1 << 63) - 1
-_UINT_MAX: Final = (1 << 64) - 1
+_INT_RANGE: Final = range(-(1 << 63), 1 << 63)
+_UINT_RANGE: Final = range(1 << 64)
 _STATES: Final = {"": 0, "open": 0, "closed": 1, "any": 2, "all": 2}
 
 
@@ -40,30 +40,22 @@ def parse_bool(query: Mapping[str, str], name: str) -> bool:
 
 def parse_int(query: Mapping[str, str], name: str) -> int:
     """Parse a signed integer parameter; 0 if missing or empty. Raises QueryError."""
-    text = query.get(name, "")
-    if not text:
-        return 0
-    return _parse_number(
-        text, name=name, kind="int", go_function="Atoi", pattern=_INT, lowest=-_INT_MAX - 1, highest=_INT_MAX
-    )
+    return _parse_number(query, name, kind="int", go_function="Atoi", pattern=_INT, valid=_INT_RANGE)
 
 
 def parse_uint(query: Mapping[str, str], name: str) -> int:
     """Parse an unsigned integer parameter; 0 if missing or empty. Raises QueryError."""
-    text = query.get(name, "")
-    if not text:
-        return 0
-    return _parse_number(
-        text, name=name, kind="uint64", go_function="ParseUint", pattern=_UINT, lowest=0, highest=_UINT_MAX
-    )
+    return _parse_number(query, name, kind="uint64", go_function="ParseUint", pattern=_UINT, valid=_UINT_RANGE)
 
 
 def _parse_number(
-    text: str, *, name: str, kind: str, go_function: str, pattern: re.Pattern[str], lowest: int, highest: int
+    query: Mapping[str, str], name: str, *, kind: str, go_function: str, pattern: re.Pattern[str], valid: range
 ) -> int:
+    if not (text := query.get(name, "")):
+        return 0
     reason = "invalid syntax"
     if pattern.fullmatch(text):
-        if len(text) <= 20 and lowest <= int(text) <= highest:
+        if len(text) <= 20 and int(text) in valid:
             return int(text)
         reason = "value out of range"
     raise QueryError(f"Error decoding {kind} for '{name}': strconv.{go_function}: parsing {quote(text)}: {reason}")
@@ -123,10 +115,6 @@ def parse_accountz(query: Mapping[str, str]) -> Options:
 
 def parse_accstatz(query: Mapping[str, str]) -> Options:
     return {"include_unused": parse_bool(query, "unused")}
-
-
-def parse_routez(query: Mapping[str, str]) -> Options:
-    return parse_subscriptions(query)
 
 
 def parse_gatewayz(query: Mapping[str, str]) -> Options:

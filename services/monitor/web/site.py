@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from html import escape
 from typing import Final
 from urllib.parse import quote
@@ -96,7 +96,8 @@ class Site:
         self._guard = guard
         self._servers = servers
         self._base = normalize_base_path(configured_base_path)
-        self._requests: Counter[str] = Counter()
+        self.requests: Counter[str] = Counter()
+        """Request counts by endpoint."""
         self._routes = [Route(self._base or ROOT, _AnyMethodEndpoint(self._serve_index, guard))]
         for endpoint in ENDPOINTS:
             self.add_route(
@@ -110,11 +111,6 @@ class Site:
         """
         self._routes.append(Route(self._base + path, _AnyMethodEndpoint(handler, None if is_open else self._guard)))
 
-    @property
-    def requests(self) -> Mapping[str, int]:
-        """Request counts by endpoint."""
-        return self._requests
-
     def build_app(self) -> Starlette:
         """Build the Starlette application."""
         app = Starlette(routes=self._routes, exception_handlers={NOT_FOUND: _handle_not_found})
@@ -122,7 +118,7 @@ class Site:
         return app
 
     async def _serve_index(self, request: Request) -> HttpResponse:
-        self._requests[ROOT] += 1
+        self.requests[ROOT] += 1
         prefix = f"{self._base.rpartition('/')[2]}/" if self._base else ""
         return HttpResponse(
             200, render_index_page(server_name=self._servers.local.name, prefix=prefix), "text/html; charset=utf-8"
@@ -131,13 +127,13 @@ class Site:
     def _make_handler(self, endpoint: Endpoint) -> Handler:
         async def handle(request: Request) -> HttpResponse:
             if endpoint.stats_key:
-                self._requests[endpoint.stats_key] += 1
+                self.requests[endpoint.stats_key] += 1
             params: dict[str, str] = {}
             for name, value in request.query_params.multi_items():
                 params.setdefault(name, value)  # the first occurrence wins
             server, callback = params.get("server", ""), params.get("callback", "")
             try:
-                options = endpoint.parse_query(params) | {HTTP_REQUESTS: self._requests}
+                options = endpoint.parse_query(params) | {HTTP_REQUESTS: self.requests}
                 replies = await self._servers.query(
                     endpoint.request_name, options, server=server, shape=PAGE_SHAPES.get(endpoint.page_format)
                 )

@@ -6,7 +6,7 @@ import asyncio
 import copy
 import json
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from random import Random
 from typing import Any
 
@@ -14,8 +14,8 @@ import httpx
 import msgspec
 import pytest
 
-from services.monitor.cluster.endpoints import ClusterEndpoints
-from services.monitor.explain import ExplainEndpoints
+from services.monitor.cluster.endpoints import safe_to_stop, why_quorum, why_stall
+from services.monitor.explain import why_delivery
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.on_demand import OnDemand
 from services.monitor.system.client import ServerQueryClient, ServerRef
@@ -116,14 +116,14 @@ class FakeLink:
 def get(page: str, link: FakeLink) -> httpx.Response:
     """Request a page. An exception in its handler reaches the caller."""
     servers = ServerQueryClient(link, identity := Identity(server_id="N1", server_name="n1", xkey=""))
-    site, cluster = Site(servers, configured_base_path=""), ClusterEndpoints(servers)
+    site = Site(servers, configured_base_path="")
     site.add_route("/metrics", MetricsEndpoint(servers, requests={}, processes=tuple).serve)
     plan = RolePlan(role="monitor", options=Options(), identity=identity, sockets={}, node_pid=1, started_ns=0)
     OnDemand(plan, servers, History(), Logger(print)).add_routes(site)
-    site.add_route("/why/delivery", ExplainEndpoints(servers).delivery)
-    site.add_route("/why/quorum", cluster.why_quorum)
-    site.add_route("/why/stall", cluster.why_stall)
-    site.add_route("/safe-to-stop", cluster.safe_to_stop)
+    site.add_route("/why/delivery", partial(why_delivery, servers))
+    site.add_route("/why/quorum", partial(why_quorum, servers))
+    site.add_route("/why/stall", partial(why_stall, servers))
+    site.add_route("/safe-to-stop", partial(safe_to_stop, servers))
     app = (PprofSite(link, server_id=lambda: "N1") if page.startswith("/debug/") else site).build_app()
 
     async def request() -> httpx.Response:
