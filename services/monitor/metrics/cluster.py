@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
-from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
+from services.monitor.metrics.exposition import ROWS_MAX, counter, gauge
 from services.shared.system.reports import AccountBackup, Disk, Group, JetStreamReport, LongSteps, RouterReport
 
 
@@ -18,33 +18,28 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
         ("leafnode_remotes_connected", "Connected leafnode remotes.", report.leaf_remotes_connected),
         ("certificate_rejected", "1 while changed certificate files cannot be used.", bool(report.certificate_error)),
     ):
-        yield build_metric("gauge", f"natsfleet_{name}", help_text, [(NO_LABELS, value)])
-    failures = [(NO_LABELS, report.login_failures.total)]
-    yield build_metric(
-        "counter", "natsfleet_login_failures_total", "Logins of clients and leafnodes that were refused.", failures
+        yield gauge(f"natsfleet_{name}", help_text, value)
+    yield counter(
+        "natsfleet_login_failures_total",
+        "Logins of clients and leafnodes that were refused.",
+        report.login_failures.total,
     )
     yield from _collect_long_steps(report.long_steps)
     soonest = sorted(report.expiries, key=lambda expiry: expiry.time_s)[:ROWS_MAX]
     rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
-    yield build_metric(
-        "gauge", "natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows
-    )
+    yield gauge("natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows)
     rows = [(labels, expiry.warning_s) for (labels, _), expiry in zip(rows, soonest, strict=True)]
-    yield build_metric(
-        "gauge", "natsfleet_expiry_warning_time_seconds", "Unix time at which a renewal is overdue.", rows
-    )
+    yield gauge("natsfleet_expiry_warning_time_seconds", "Unix time at which a renewal is overdue.", rows)
     expected = [({"remote": name}, 1) for name in report.expected_leafnodes[:ROWS_MAX]]
-    yield build_metric(
-        "gauge", "natsfleet_leafnode_expected", "An edge site that should be connected; always 1.", expected
-    )
+    yield gauge("natsfleet_leafnode_expected", "An edge site that should be connected; always 1.", expected)
 
 
 def _collect_long_steps(totals: list[LongSteps]) -> Iterator[Metric]:
     rows = [({"role": each.role.removesuffix("_node"), "thread": each.thread}, each) for each in totals]
     steps = [(labels, each.steps) for labels, each in rows]
-    yield build_metric("counter", "natsfleet_long_steps_total", "Steps that kept a shared thread for too long.", steps)
+    yield counter("natsfleet_long_steps_total", "Steps that kept a shared thread for too long.", steps)
     durations = [(labels, each.duration_s) for labels, each in rows]
-    yield build_metric("counter", "natsfleet_long_step_seconds_total", "Time spent in long steps.", durations)
+    yield counter("natsfleet_long_step_seconds_total", "Time spent in long steps.", durations)
 
 
 def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
@@ -62,33 +57,31 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
         ("encryption_pending", "1 until all files are authenticated under the current key.", encryption.is_pending),
         ("encryption_pending_streams", "Streams whose files remain to be rewritten.", encryption.streams_pending),
     ):
-        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
-    yield build_metric(
-        "counter",
+        yield gauge(f"natsfleet_jetstream_{name}", help_text, value)
+    yield counter(
         "natsfleet_jetstream_authentication_failures_total",
         "Encrypted files that failed authentication.",
-        [(NO_LABELS, encryption.authentication_failures)],
+        encryption.authentication_failures,
     )
-    elections = [(NO_LABELS, report.elections)]
-    yield build_metric("counter", "natsfleet_jetstream_elections_total", "Raft elections won by this node.", elections)
+    yield counter("natsfleet_jetstream_elections_total", "Raft elections won by this node.", report.elections)
     stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]
-    yield build_metric("counter", "natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
-    refused = [(NO_LABELS, report.reads.refused)]
-    yield build_metric("counter", "natsfleet_jetstream_refused_reads_total", "Refused direct gets.", refused)
+    yield counter("natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
+    yield counter("natsfleet_jetstream_refused_reads_total", "Refused direct gets.", report.reads.refused)
     yield from _collect_backups(report.backups)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
-        yield build_metric("gauge", "natsfleet_jetstream_node_up", "1 if heartbeats from the node are arriving.", nodes)
-        quorum = [(NO_LABELS, _has_quorum(meta, report))]
-        yield build_metric("gauge", "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", quorum)
+        yield gauge("natsfleet_jetstream_node_up", "1 if heartbeats from the node are arriving.", nodes)
+        yield gauge(
+            "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", _has_quorum(meta, report)
+        )
     yield from _collect_streams(report)
 
 
 def _collect_backups(backups: list[AccountBackup]) -> Iterator[Metric]:
     ages = [({"account": each.account}, each.age_s) for each in backups if each.has_backup]
-    yield build_metric("gauge", "natsfleet_backup_age_seconds", "Time since an account's last good backup.", ages)
+    yield gauge("natsfleet_backup_age_seconds", "Time since an account's last good backup.", ages)
     overdue = [({"account": each.account}, each.is_overdue) for each in backups]
-    yield build_metric("gauge", "natsfleet_backup_overdue", "1 if an account's expected backup is missing.", overdue)
+    yield gauge("natsfleet_backup_overdue", "1 if an account's expected backup is missing.", overdue)
 
 
 def _has_quorum(group: Group, report: JetStreamReport) -> bool:
@@ -110,11 +103,9 @@ def _collect_streams(report: JetStreamReport) -> Iterator[Metric]:
     # Sort unhealthy streams first, so that the row limit does not drop them.
     streams = report.groups[1:]
     quorum = sorted(((labels(group), _has_quorum(group, report)) for group in streams), key=lambda row: row[1])
-    yield build_metric("gauge", "natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
+    yield gauge("natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
     blocked = sorted(((labels(group), bool(group.move_obstacle)) for group in streams), key=lambda row: -row[1])
-    yield build_metric(
-        "gauge", "natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked[:ROWS_MAX]
-    )
+    yield gauge("natsfleet_stream_move_blocked", "1 while a move waits for a server.", blocked[:ROWS_MAX])
     missing, lags = [], []
     for group in streams:
         if group.replica is not None and group.replica.leader == report.name:
@@ -126,9 +117,7 @@ def _collect_streams(report: JetStreamReport) -> Iterator[Metric]:
         ("replicas_missing", "Configured replicas that are not current.", missing),
         ("replica_lag_entries", "Follower lag in Raft entries.", lags),
     ):
-        yield build_metric(
-            "gauge", f"natsfleet_stream_{name}", help_text, sorted(rows, key=lambda row: -row[1])[:ROWS_MAX]
-        )
+        yield gauge(f"natsfleet_stream_{name}", help_text, sorted(rows, key=lambda row: -row[1])[:ROWS_MAX])
 
 
 def _collect_disk(disk: Disk) -> Iterator[Metric]:
@@ -138,9 +127,8 @@ def _collect_disk(disk: Disk) -> Iterator[Metric]:
         ("wal_bytes", "Size of the WAL's open and spare segments.", disk.wal_bytes),
         ("index_cache_bytes", "Size of the loaded indexes that can be evicted.", disk.index_cache_bytes),
     ):
-        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
-    loads = [(NO_LABELS, disk.index_loads)]
-    yield build_metric("counter", "natsfleet_jetstream_index_loads_total", "Index files that were read.", loads)
+        yield gauge(f"natsfleet_jetstream_{name}", help_text, value)
+    yield counter("natsfleet_jetstream_index_loads_total", "Index files that were read.", disk.index_loads)
     fsync = disk.fsync
     buckets = [*zip(map(str, fsync.bounds_s), fsync.buckets, strict=True), ("+Inf", fsync.count)]
     yield HistogramMetricFamily("natsfleet_jetstream_fsync_seconds", "Latency of WAL fsyncs.", buckets, fsync.sum_s)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.exporter_streams import ExporterStreamMetrics
-from services.monitor.metrics.exposition import Row, build_metric
+from services.monitor.metrics.exposition import Row, gauge
 from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s, parse_uptime_s
 
 PREFIX: Final = "gnatsd"
@@ -67,9 +67,7 @@ class ExporterMetrics:
         ]
 
     def _gauge(self, name: str, rows: Iterable[Row]) -> Metric:
-        return build_metric(
-            "gauge", f"{self._prefix}_{name}", name, [({**self._labels, **labels}, value) for labels, value in rows]
-        )
+        return gauge(f"{self._prefix}_{name}", name, [({**self._labels, **labels}, value) for labels, value in rows])
 
     def _collect_flattened(self, endpoint: str, view: View) -> Iterator[Metric]:
         for path, value in _flatten(view):

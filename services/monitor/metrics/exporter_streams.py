@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import Row, build_metric
+from services.monitor.metrics.exposition import Row, gauge
 from services.monitor.metrics.shapes import parse_timestamp_s
 
 View = Mapping[str, Any]
@@ -82,7 +82,7 @@ class ExporterStreamMetrics:
         )
 
     def _gauge(self, name: str, rows: Iterable[Row]) -> Metric:
-        return build_metric("gauge", f"{self._prefix}_{name}", name, rows)
+        return gauge(f"{self._prefix}_{name}", name, rows)
 
     def _is_leader_label(self, cluster: View) -> str:
         """Return "true" if this server is the leader or is not clustered, otherwise "false"."""

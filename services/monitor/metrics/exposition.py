@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Final, Literal
+from typing import Final
 
 from prometheus_client import exposition as plain
 from prometheus_client.metrics_core import Metric
@@ -13,7 +13,6 @@ from prometheus_client.registry import Collector
 Row = tuple[Mapping[str, str], float]
 """One sample: its labels and value."""
 
-NO_LABELS: Final[Mapping[str, str]] = {}
 ROWS_MAX: Final = 256
 """Cardinality limit: the maximum number of accounts, streams, consumers or connections of each kind to report."""
 
@@ -30,10 +29,18 @@ class _StaticCollector(Collector):
         yield from self._metrics
 
 
-def build_metric(kind: Literal["counter", "gauge"], name: str, help_text: str, rows: Iterable[Row]) -> Metric:
-    """Build a metric family from its samples. A counter's name must end in `_total`."""
-    family = Metric(name.removesuffix("_total") if kind == "counter" else name, help_text, kind)
-    for labels, value in rows:
+def gauge(name: str, help_text: str, samples: Iterable[Row] | float) -> Metric:
+    """Build a metric family from its samples. A number stands for one sample without labels."""
+    return _fill(Metric(name, help_text, "gauge"), name, samples)
+
+
+def counter(name: str, help_text: str, samples: Iterable[Row] | float) -> Metric:
+    """Like `gauge`. A counter's name must end in `_total`."""
+    return _fill(Metric(name.removesuffix("_total"), help_text, "counter"), name, samples)
+
+
+def _fill(family: Metric, name: str, samples: Iterable[Row] | float) -> Metric:
+    for labels, value in samples if isinstance(samples, Iterable) else [({}, samples)]:
         family.add_sample(name, dict(labels), value)
     return family
 

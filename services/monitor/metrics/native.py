@@ -14,7 +14,7 @@ import msgspec
 from prometheus_client.metrics_core import Metric
 
 from services.monitor.metrics.cluster import collect_replication_metrics, collect_router_metrics
-from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, Row, build_metric
+from services.monitor.metrics.exposition import ROWS_MAX, Row, counter, gauge
 from services.monitor.metrics.problems import collect_problem_metrics
 from services.monitor.metrics.shapes import parse_rtt_s, parse_timestamp_s
 from services.monitor.metrics.streams import collect_stream_metrics, count_omitted
@@ -68,7 +68,7 @@ def collect_metrics(
     metrics += _collect_processes(list({usage.role: usage for usage in usages}.values()))
     help_text = "Unexpected exceptions that ended a connection, a request or the handling of a record."
     errors: list[Row] = [({"role": role.removesuffix("_node")}, count) for role, count in internal_errors.items()]
-    metrics.append(build_metric("counter", "natsfleet_internal_errors_total", help_text, errors))
+    metrics.append(counter("natsfleet_internal_errors_total", help_text, errors))
     metrics.append(_collect_omitted(views))
     # Where `account` is not a display name, it is already the account's ID.
     for sample in (sample for family in metrics for sample in family.samples if "account" in sample.labels):
@@ -80,21 +80,16 @@ def _collect_server(views: Views) -> Iterator[Metric]:
     varz = views["varz"]
     labels = {name: str(varz[name]) for name in ("server_id", "server_name")}
     labels |= {"cluster": varz["cluster"].get("name", ""), "nats_version": varz["version"], "version": PRODUCT_VERSION}
-    yield build_metric("gauge", "natsfleet_server_info", "Server identity and version; always 1.", [(labels, 1)])
+    yield gauge("natsfleet_server_info", "Server identity and version; always 1.", [(labels, 1)])
     is_healthy = float(views["healthz"]["status"] == "ok")
-    yield build_metric(
-        "gauge", "natsfleet_healthy", "1 if /healthz reports ok, otherwise 0.", [(NO_LABELS, is_healthy)]
-    )
+    yield gauge("natsfleet_healthy", "1 if /healthz reports ok, otherwise 0.", is_healthy)
     for name, help_text, timestamp in (
         ("start", "Unix time at which the node started.", varz["start"]),
         ("config_load", "Unix time of the last configuration load.", varz["config_load_time"]),
     ):
-        yield build_metric(
-            "gauge", f"natsfleet_{name}_time_seconds", help_text, [(NO_LABELS, parse_timestamp_s(timestamp))]
-        )
+        yield gauge(f"natsfleet_{name}_time_seconds", help_text, parse_timestamp_s(timestamp))
     listeners = {"client": varz, **{name: varz[part] for part, name in _CERTIFICATES.items()}}
-    yield build_metric(
-        "gauge",
+    yield gauge(
         "natsfleet_certificate_end_time_seconds",
         "Unix time at which a listener's certificate expires.",
         [
@@ -103,8 +98,7 @@ def _collect_server(views: Views) -> Iterator[Metric]:
             if "tls_cert_not_after" in part
         ],
     )
-    yield build_metric(
-        "counter",
+    yield counter(
         "natsfleet_http_requests_total",
         "Requests to the monitoring port.",
         [({"path": path}, count) for path, count in varz["http_req_stats"].items()],
@@ -113,28 +107,22 @@ def _collect_server(views: Views) -> Iterator[Metric]:
 
 def _collect_clients(views: Views) -> Iterator[Metric]:
     varz = views["varz"]
-    for name, help_text, value in (
-        ("connections", "Current client connections.", varz["connections"]),
-        ("connections_max", "Maximum number of client connections allowed.", varz["max_connections"]),
-        ("subscriptions", "Subscriptions in all accounts.", varz["subscriptions"]),
-        ("route_servers", "Cluster peers with a route to this server.", varz["remotes"]),
-    ):
-        yield build_metric("gauge", f"natsfleet_{name}", help_text, [(NO_LABELS, value)])
-    opened = varz["total_connections"]
-    yield build_metric(
-        "counter", "natsfleet_connections_opened_total", "Client connections accepted.", [(NO_LABELS, opened)]
-    )
+    yield gauge("natsfleet_connections", "Current client connections.", varz["connections"])
+    yield gauge("natsfleet_connections_max", "Maximum number of client connections allowed.", varz["max_connections"])
+    yield gauge("natsfleet_subscriptions", "Subscriptions in all accounts.", varz["subscriptions"])
+    yield gauge("natsfleet_route_servers", "Cluster peers with a route to this server.", varz["remotes"])
+    yield counter("natsfleet_connections_opened_total", "Client connections accepted.", varz["total_connections"])
     for name, help_text, key in _TRAFFIC:
         client_total = varz[key.replace("_", "_client_")]
         rows: list[Row] = [({"peer": "client"}, client_total), ({"peer": "server"}, varz[key] - client_total)]
-        yield build_metric("counter", f"natsfleet_{name}_total", f"{help_text}, by peer type.", rows)
+        yield counter(f"natsfleet_{name}_total", f"{help_text}, by peer type.", rows)
     for name, help_text in (
         ("slow_consumer", "Slow consumers detected."),
         ("stale_connection", "Connections closed after unanswered pings."),
     ):
         stats = varz[f"{name}_stats"]
         rows = [({"kind": kind}, stats[kinds]) for kinds, kind in _KINDS.items()]
-        yield build_metric("counter", f"natsfleet_{name}s_total", help_text, rows)
+        yield counter(f"natsfleet_{name}s_total", help_text, rows)
 
 
 def _collect_engine(views: Views) -> Iterator[Metric]:
@@ -147,27 +135,26 @@ def _collect_engine(views: Views) -> Iterator[Metric]:
         ("publisher_stalls", "Times a publisher was stalled by a nearly full subscriber buffer.", "stalled"),
         ("events_dropped", "Engine events dropped because the control plane fell behind.", "dropped_events"),
     ):
-        yield build_metric("counter", f"natsfleet_engine_{name}_total", help_text, [(NO_LABELS, engine[key])])
+        yield counter(f"natsfleet_engine_{name}_total", help_text, engine[key])
     for name, help_text, key in (
         ("events_waiting", "Engine events queued for the control plane.", "waiting_events"),
         ("held_output_bytes", "Memory used by output buffered for slow connections.", "stuck_bytes"),
     ):
-        yield build_metric("gauge", f"natsfleet_engine_{name}", help_text, [(NO_LABELS, engine[key])])
+        yield gauge(f"natsfleet_engine_{name}", help_text, engine[key])
 
 
 def _collect_mqtt(views: Views) -> Iterator[Metric]:
     mqtt = views["expvarz"].get("mqtt")
     if mqtt is None or not views["varz"].get("mqtt"):
         return
-    connections: list[Row] = [(NO_LABELS, mqtt["connections"])]
-    yield build_metric("gauge", "natsfleet_mqtt_connections", "Current MQTT connections.", connections)
+    yield gauge("natsfleet_mqtt_connections", "Current MQTT connections.", mqtt["connections"])
     received: list[Row] = [({"qos": qos}, mqtt[f"received_qos{qos}"]) for qos in "012"]
-    yield build_metric("counter", "natsfleet_mqtt_received_messages_total", "MQTT messages received, by QoS.", received)
+    yield counter("natsfleet_mqtt_received_messages_total", "MQTT messages received, by QoS.", received)
     for name, help_text in (
         ("store_failures", "MQTT messages that JetStream rejected, and connections closed because it failed."),
         ("protocol_errors", "MQTT connections closed for an invalid packet."),
     ):
-        yield build_metric("counter", f"natsfleet_mqtt_{name}_total", help_text, [(NO_LABELS, mqtt[name])])
+        yield counter(f"natsfleet_mqtt_{name}_total", help_text, mqtt[name])
 
 
 def _collect_accounts(views: Views) -> Iterator[Metric]:
@@ -180,18 +167,16 @@ def _collect_accounts(views: Views) -> Iterator[Metric]:
         ("leafnode_connections", "Current leafnode connections in an account.", "leafnodes"),
         ("subscriptions", "Subscriptions in an account.", "num_subscriptions"),
     ):
-        yield build_metric(
-            "gauge", f"natsfleet_account_{name}", help_text, [(labels, row[key]) for labels, row in rows]
-        )
+        yield gauge(f"natsfleet_account_{name}", help_text, [(labels, row[key]) for labels, row in rows])
     for name, help_text, _ in _TRAFFIC:
         direction, unit = name.split("_")
         samples = [(labels, row[direction]["msgs" if unit == "messages" else unit]) for labels, row in rows]
-        yield build_metric("counter", f"natsfleet_account_{name}_total", f"{help_text} in an account.", samples)
+        yield counter(f"natsfleet_account_{name}_total", f"{help_text} in an account.", samples)
     slow = [(labels, row["slow_consumers"]) for labels, row in rows]
-    yield build_metric("counter", "natsfleet_account_slow_consumers_total", "Slow consumers in an account.", slow)
+    yield counter("natsfleet_account_slow_consumers_total", "Slow consumers in an account.", slow)
     waits = [(labels, row.get("rate_wait_ns", 0) / 1e9) for labels, row in rows]
     help_text = "Time that the connections of an account have waited for rate limits."
-    yield build_metric("counter", "natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
+    yield counter("natsfleet_account_rate_limit_wait_seconds_total", help_text, waits)
 
 
 def _collect_routes(views: Views) -> Iterator[Metric]:
@@ -228,7 +213,7 @@ def _collect_leafnodes(views: Views) -> Iterator[Metric]:
     # Not limited to ROWS_MAX: a leafnode without a row would count as missing.
     inbound = {(row["name"], row["account"]) for row in views["leafz"]["leafs"] if not row.get("is_spoke")}
     connected = [({"remote": name, "account": account}, 1) for name, account in sorted(inbound)]
-    yield build_metric("gauge", "natsfleet_leafnode_connected", "1 for each leafnode connected to this hub.", connected)
+    yield gauge("natsfleet_leafnode_connected", "1 for each leafnode connected to this hub.", connected)
 
 
 def _collect_connections(
@@ -240,14 +225,13 @@ def _collect_connections(
     """
     for name, help_text, key in _TRAFFIC:
         samples = [(labels, row[key]) for labels, row in rows]
-        yield build_metric("counter", f"natsfleet_{kind}_{name}_total", f"{help_text} over {description}.", samples)
+        yield counter(f"natsfleet_{kind}_{name}_total", f"{help_text} over {description}.", samples)
     gauges = [("subscriptions", f"Remote subscriptions on {description}.", "subscriptions")]
     if pending_key:
         gauges.append(("pending_bytes", f"Bytes waiting to be sent on {description}.", pending_key))
     for name, help_text, key in gauges:
-        yield build_metric("gauge", f"natsfleet_{kind}_{name}", help_text, [(labels, row[key]) for labels, row in rows])
-    yield build_metric(
-        "gauge",
+        yield gauge(f"natsfleet_{kind}_{name}", help_text, [(labels, row[key]) for labels, row in rows])
+    yield gauge(
         f"natsfleet_{kind}_round_trip_seconds",
         f"Last measured round-trip time of {description}.",
         [(labels, parse_rtt_s(row["rtt"])) for labels, row in rows if "rtt" in row],
@@ -263,15 +247,13 @@ def _collect_processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Met
     def rows(value: Callable[[RoleUsage | Process], float]) -> list[Row]:
         return [({"role": process.role}, value(process)) for process in processes]
 
-    yield build_metric(
-        "counter", "natsfleet_process_cpu_seconds_total", "CPU time used by a role.", rows(lambda p: p.cpu_s)
-    )
+    yield counter("natsfleet_process_cpu_seconds_total", "CPU time used by a role.", rows(lambda p: p.cpu_s))
     for name, help_text, value in (
         ("resident_memory_bytes", "Resident memory of a role.", lambda p: p.resident_bytes),
         ("open_fds", "Open file descriptors of a role.", lambda p: p.open_fds),
         ("start_time_seconds", "Unix time at which a role's process started.", lambda p: p.started_s),
     ):
-        yield build_metric("gauge", f"natsfleet_process_{name}", help_text, rows(value))
+        yield gauge(f"natsfleet_process_{name}", help_text, rows(value))
 
 
 def _collect_omitted(views: Views) -> Metric:
@@ -284,7 +266,7 @@ def _collect_omitted(views: Views) -> Metric:
     help_text = f"Objects omitted from the metrics because of the limit of {ROWS_MAX} per kind."
     counts = {kind: max(0, len(entries) - ROWS_MAX) for kind, entries in rows.items()} | count_omitted(views)
     samples = [({"kind": kind}, count) for kind, count in counts.items()]
-    return build_metric("gauge", "natsfleet_metrics_left_out", help_text, samples)
+    return gauge("natsfleet_metrics_left_out", help_text, samples)
 
 
 COLLECTORS: Final = (

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import ROWS_MAX, Row, build_metric
+from services.monitor.metrics.exposition import ROWS_MAX, Row, counter, gauge
 from services.monitor.problems.harm_checks import NodeReports, check_nodes
 from services.monitor.problems.kinds import first_of_each_kind
 from services.shared.system.harms import merge_harms
@@ -24,18 +24,17 @@ def collect_problem_metrics(node: NodeReports, *, durables: Sequence[Mapping[str
         (_without_empty(cause=each.cause, account=each.account, stream=each.stream, consumer=each.consumer), each.total)
         for each in merge_harms([node.harms])[:ROWS_MAX]
     ]
-    yield build_metric("counter", "natsfleet_harm_total", "What the node has refused, dropped or given up.", harms)
+    yield counter("natsfleet_harm_total", "What the node has refused, dropped or given up.", harms)
     problems = list[Row]()
     for each in first_of_each_kind(check_nodes([node], time.time())):
         names = _without_empty(reason=each.reason, account=each.account, stream=each.stream, consumer=each.consumer)
         problems.append(({"kind": each.kind, **names}, 1))
-    yield build_metric("gauge", "natsfleet_problem", "1 for each problem that the node has.", problems or [({}, 0)])
+    yield gauge("natsfleet_problem", "1 for each problem that the node has.", problems or [({}, 0)])
     waits = node.jetstream.waits if node.jetstream else []
     # A consumer that a full list lacks may have waiting messages too.
     idle = [ConsumerWait(StreamName(each["account"], each["stream"]), each["consumer"], 0) for each in durables]
     ages = {(each.stream, each.consumer): each.age_s for each in [*(idle if len(waits) < ROWS_MAX else ()), *waits]}
-    yield build_metric(
-        "gauge",
+    yield gauge(
         "natsfleet_consumer_oldest_message_age_seconds",
         "Age of a consumer's oldest message that is undelivered or due for redelivery.",
         [

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
+from services.monitor.metrics.exposition import ROWS_MAX, counter, gauge
 from services.monitor.system.views import Origins
 
 View = Mapping[str, Any]
@@ -25,17 +25,6 @@ EPHEMERAL_LABEL: Final = ""
 UNLIMITED: Final = 1 << 63
 """An account reservation of at least this size means unlimited."""
 
-_NODE_METRICS: Final = (
-    ("streams", "Streams on this node.", "streams"),
-    ("consumers", "Consumers on this node.", "consumers"),
-    ("memory_bytes", "Memory used by streams.", "memory"),
-    ("storage_bytes", "Disk space used by streams.", "storage"),
-)
-_INCIDENT_METRICS: Final = (
-    ("damaged_replicas", "Replicas with unrepaired damage or read errors.", "damaged_replicas"),
-    ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
-    ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
-)
 _STREAM_METRICS: Final = (
     ("messages", "Messages in a stream.", "messages"),
     ("bytes", "Bytes stored in a stream.", "bytes"),
@@ -57,30 +46,30 @@ def collect_stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
     jsz = views["jsz"]
     if not jsz or jsz.get("disabled"):
         return
-    for name, help_text, key in _NODE_METRICS:
-        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, jsz[key])])
-    for name, help_text, key in (
-        ("memory", "Memory limit for streams.", "max_memory"),
-        ("storage", "Disk space limit for streams.", "max_storage"),
-    ):
-        yield build_metric(
-            "gauge", f"natsfleet_jetstream_{name}_max_bytes", help_text, [(NO_LABELS, jsz["config"][key])]
-        )
+    yield gauge("natsfleet_jetstream_streams", "Streams on this node.", jsz["streams"])
+    yield gauge("natsfleet_jetstream_consumers", "Consumers on this node.", jsz["consumers"])
+    yield gauge("natsfleet_jetstream_memory_bytes", "Memory used by streams.", jsz["memory"])
+    yield gauge("natsfleet_jetstream_storage_bytes", "Disk space used by streams.", jsz["storage"])
+    yield gauge("natsfleet_jetstream_memory_max_bytes", "Memory limit for streams.", jsz["config"]["max_memory"])
+    yield gauge("natsfleet_jetstream_storage_max_bytes", "Disk space limit for streams.", jsz["config"]["max_storage"])
     for name, help_text, key in (
         ("requests", "JetStream API requests.", "total"),
         ("request_errors", "JetStream API requests that returned an error.", "errors"),
     ):
-        yield build_metric("counter", f"natsfleet_jetstream_{name}_total", help_text, [(NO_LABELS, jsz["api"][key])])
+        yield counter(f"natsfleet_jetstream_{name}_total", help_text, jsz["api"][key])
     incidents = jsz.get("incidents", {})
-    for name, help_text, key in _INCIDENT_METRICS:
-        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, incidents.get(key, 0))])
+    for name, help_text, key in (
+        ("damaged_replicas", "Replicas with unrepaired damage or read errors.", "damaged_replicas"),
+        ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
+        ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
+    ):
+        yield gauge(f"natsfleet_jetstream_{name}", help_text, incidents.get(key, 0))
     for key, help_text in (
         ("recoveries", "Groups recovered after a lost quorum."),
         ("repaired_messages", "Damaged messages that were replaced with a copy."),
         ("lost_messages", "Messages that were declared lost because no replica could read them."),
     ):
-        samples = [(NO_LABELS, incidents.get(key, 0))]
-        yield build_metric("counter", f"natsfleet_jetstream_{key}_total", help_text, samples)
+        yield counter(f"natsfleet_jetstream_{key}_total", help_text, incidents.get(key, 0))
     yield from _collect_accounts(jsz.get("account_details", ()))
     streams = list_leader_streams(views)
     yield from _collect_streams(streams[:ROWS_MAX])
@@ -113,38 +102,30 @@ def _collect_accounts(accounts: Sequence[View]) -> Iterator[Metric]:
         ("storage", "Disk space used by an account's streams."),
     ):
         used = [(labels, account[name]) for labels, account in rows]
-        yield build_metric("gauge", f"natsfleet_account_{name}_bytes", help_text, used)
+        yield gauge(f"natsfleet_account_{name}_bytes", help_text, used)
         limits = [(labels, account[f"reserved_{name}"]) for labels, account in rows]
         limited = [(labels, limit) for labels, limit in limits if limit < UNLIMITED]
-        yield build_metric(
-            "gauge", f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited
-        )
+        yield gauge(f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited)
 
 
 def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     for name, help_text, key in _STREAM_METRICS:
         rows = [(labels, stream["state"].get(key, 0)) for labels, stream in streams]
-        yield build_metric("gauge", f"natsfleet_stream_{name}", help_text, rows)
+        yield gauge(f"natsfleet_stream_{name}", help_text, rows)
     backlogs = [(labels, stream.get("dead_letters", ())) for labels, stream in streams]
     pending = [(labels, sum(item["pending"] for item in items)) for labels, items in backlogs]
-    yield build_metric(
-        "gauge", "natsfleet_stream_dead_letters_pending", "Dead letters not yet stored in their target.", pending
-    )
+    yield gauge("natsfleet_stream_dead_letters_pending", "Dead letters not yet stored in their target.", pending)
     stuck = [(labels, sum(item["pending"] for item in items if "error" in item)) for labels, items in backlogs]
-    yield build_metric(
-        "gauge", "natsfleet_stream_dead_letters_stuck", "Dead letters whose target fails to store them.", stuck
-    )
+    yield gauge("natsfleet_stream_dead_letters_stuck", "Dead letters whose target fails to store them.", stuck)
     sources = [
         ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams
         for source in msgspec.convert(stream, Origins).list_origins()
     ]
     connected = [(labels, not source.problem) for labels, source in sources]
-    yield build_metric(
-        "gauge", "natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected
-    )
+    yield gauge("natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected)
     lags = [(labels, source.lag) for labels, source in sources]
-    yield build_metric("gauge", "natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
+    yield gauge("natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
 
 
 def _collect_consumers(streams: Sequence[LabelledView]) -> Iterator[Metric]:
@@ -161,15 +142,13 @@ def _collect_consumers(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     ]
     for name, help_text, key in _CONSUMER_METRICS:
         rows = [(labels, consumer[key]) for labels, consumer in durables + ephemerals]
-        yield build_metric("gauge", f"natsfleet_consumer_{name}", help_text, rows)
+        yield gauge(f"natsfleet_consumer_{name}", help_text, rows)
     floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in durables]
-    yield build_metric(
-        "gauge", "natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors
-    )
+    yield gauge("natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors)
     paused = [(labels, consumer.get("paused", False)) for labels, consumer in durables]
-    yield build_metric("gauge", "natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
+    yield gauge("natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
     sent = [(labels, consumer["delivered"]["consumer_seq"]) for labels, consumer in durables]
-    yield build_metric("counter", "natsfleet_consumer_deliveries_total", "Messages delivered by a consumer.", sent)
+    yield counter("natsfleet_consumer_deliveries_total", "Messages delivered by a consumer.", sent)
 
 
 def _list_durables(stream: View) -> list[View]:
