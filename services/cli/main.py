@@ -146,17 +146,19 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
     # Fork before any further imports: time spent here delays the first client connection.
     preforked = prefork_roles(role or "router") if will_start_node(flags) else {}
 
+    from msgspec.structs import replace
+
     from services.cli.server import Invocation, run_server
 
     invocation = Invocation(program=program, argv=sys.argv, environ=os.environ, only_role=role, preforked=preforked)
     if with_defaults:
         from services.supervisor.node.plan import options_for_up
 
-        invocation = invocation.with_adjustment(options_for_up)
+        invocation = replace(invocation, adjust=options_for_up)
     elif role:
         from services.supervisor.node.plan import options_for_role
 
-        invocation = invocation.with_adjustment(lambda options: options_for_role(options, role=role))
+        invocation = replace(invocation, adjust=lambda options: options_for_role(options, role=role))
     return run_server(flags, invocation)
 
 

@@ -38,10 +38,6 @@ if TYPE_CHECKING:
     from services.supervisor.node.roles import RoleSpec
 
 
-def _unchanged(options: Options) -> Options:
-    return options
-
-
 class Invocation(Struct, frozen=True, kw_only=True):
     """How `natsfleet` was invoked.
 
@@ -54,13 +50,9 @@ class Invocation(Struct, frozen=True, kw_only=True):
     program: str
     argv: Sequence[str]
     environ: Mapping[str, str]
-    adjust: Callable[[Options], Options] = _unchanged
+    adjust: Callable[[Options], Options] = lambda options: options
     only_role: str = ""
     preforked: Mapping[str, ForkedRole] = field(default_factory=dict)
-
-    def with_adjustment(self, adjust: Callable[[Options], Options]) -> Invocation:
-        """Return a copy that applies `adjust` to the loaded options."""
-        return replace(self, adjust=adjust)
 
     def select_roles(self) -> tuple[RoleSpec, ...]:
         """Return the roles that this command may start."""

@@ -28,7 +28,7 @@ from services.shared.process.local_nodes import DATA_DIR_VARIABLE, ONLY_NODE, Lo
 from services.shared.process.maintenance import ReloadResponse
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 from services.tools.command import progress, run_command
-from services.tools.spread import Node, spread_clients
+from services.tools.spread import SystemResponse, spread_clients
 
 ACTION_TIMEOUT_S: Final = 120.0
 _ACTIONS: Final = {
@@ -76,20 +76,6 @@ class AdminResult(TypedDict):
 
     server_id: str
     result: str
-
-
-class _Server(Node, frozen=True):
-    jetstream: bool = False
-
-
-class _Error(msgspec.Struct, frozen=True):
-    description: str = ""
-
-
-class _Response(msgspec.Struct, frozen=True):
-    server: _Server
-    data: object = None
-    error: _Error | None = None
 
 
 def main(arguments: list[str]) -> int:
@@ -179,7 +165,8 @@ async def _request(settings: ConnectionSettings, *, action: str, node: str) -> A
 
 async def _perform(client: Client, *, action: str, node: str) -> AdminResult:
     server_filter = json.dumps({"server_name": node, "exact_match": True}).encode()
-    server = decode_json((await client.request("$SYS.REQ.SERVER.PING", server_filter)).payload, _Response).server
+    reply = await client.request("$SYS.REQ.SERVER.PING", server_filter)
+    server = decode_json(reply.payload, SystemResponse[object]).server
     if action == "check":
         return AdminResult(server_id=server.id, result=f"the system account is reachable; the server ID is {server.id}")
     if action == "spread":
@@ -188,6 +175,6 @@ async def _perform(client: Client, *, action: str, node: str) -> AdminResult:
         return AdminResult(server_id=server.id, result="nothing to do without JetStream")
     request = json.dumps({"action": action}).encode()
     reply = await client.request(f"$SYS.REQ.SERVER.{server.id}.MAINTENANCE", request, timeout_s=ACTION_TIMEOUT_S)
-    if (response := decode_json(reply.payload, _Response)).error is not None:
+    if (response := decode_json(reply.payload, SystemResponse[object])).error is not None:
         raise CommandError(response.error.description)
     return AdminResult(server_id=server.id, result=str(response.data))

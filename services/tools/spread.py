@@ -43,6 +43,7 @@ class Node(msgspec.Struct, frozen=True):
     id: str
     name: str
     cluster: str = ""
+    jetstream: bool = False
 
 
 class _Connection(msgspec.Struct, frozen=True):
@@ -59,7 +60,9 @@ class _Error(msgspec.Struct, frozen=True):
     description: str = ""
 
 
-class _Response(msgspec.Struct, Generic[_Data], frozen=True):
+class SystemResponse(msgspec.Struct, Generic[_Data], frozen=True):
+    """The response to a request on `$SYS.REQ.SERVER`."""
+
     server: Node
     data: _Data | None = None
     error: _Error | None = None
@@ -109,10 +112,10 @@ async def _list_nodes(client: Client, cluster: str) -> list[Node]:
     with client.inbox(timeout_s=0) as inbox, suppress(TimeoutError):
         request = json.dumps({"cluster": cluster, "exact_match": True}).encode()
         client.publish("$SYS.REQ.SERVER.PING", request, reply=inbox.subject)
-        nodes.add(decode_json((await inbox.next()).payload, _Response[object]).server)
+        nodes.add(decode_json((await inbox.next()).payload, SystemResponse[object]).server)
         async with asyncio.timeout(DISCOVERY_S):
             while True:
-                nodes.add(decode_json((await inbox.next()).payload, _Response[object]).server)
+                nodes.add(decode_json((await inbox.next()).payload, SystemResponse[object]).server)
     return sorted(nodes, key=lambda node: node.name)
 
 
@@ -122,7 +125,7 @@ async def _fetch_connections(client: Client, node: Node, *, offset: int, limit: 
         reply = await client.request(f"$SYS.REQ.SERVER.{node.id}.CONNZ", request)
     except RequestError as error:
         raise CommandError(f"{node.name} does not list its connections: {error}") from None
-    response = decode_json(reply.payload, _Response[_Connz])
+    response = decode_json(reply.payload, SystemResponse[_Connz])
     if response.data is None:
         raise CommandError(f"{node.name} does not list its connections: {(response.error or _Error()).description}")
     return response.data
@@ -149,7 +152,7 @@ async def _close_oldest(client: Client, node: Node, count: int) -> int:
     for cid in cids[:count]:
         reply = await client.request(f"$SYS.REQ.SERVER.{node.id}.KICK", json.dumps({"cid": cid}).encode())
         # The only error is that the client has gone meanwhile.
-        closed += decode_json(reply.payload, _Response[object]).error is None
+        closed += decode_json(reply.payload, SystemResponse[object]).error is None
         await asyncio.sleep(1 / CLOSES_PER_SECOND)
     return closed
 

@@ -68,7 +68,8 @@ class Repository:
         return sorted(int(found[1]) for name in self._storage.list("runs") if (found := _RUN_NAME.fullmatch(name)))
 
     def read_run(self, number: int) -> Run:
-        return self._read_manifest(_run_name(number))
+        name = _run_name(number)
+        return _decode_run(name, self._read(name))
 
     def read_checkpoint(self, *, after: int) -> Run | None:
         """Return how far a run later than the run `after` got. It only saves work, so damage is not an error."""
@@ -80,9 +81,6 @@ class Repository:
             progress(f"warning: {error}; the interrupted run cannot be resumed")
             return None
         return checkpoint if checkpoint.number > after else None
-
-    def _read_manifest(self, name: str) -> Run:
-        return _decode_run(name, self._read(name))
 
     def write_checkpoint(self, run: Run) -> int:
         """Record a run's progress, and return the size of that record."""
