@@ -12,7 +12,6 @@ from services.shared.config.options.node import Options
 from services.shared.files.git_commit import read_git_commit
 from services.shared.net.listeners import Listener, ListenError, ListenOptions, open_listener
 from services.shared.role_link.fd_passing import make_rendezvous
-from services.supervisor.log.writer import format_errno
 from services.supervisor.node.plan import ListenerSpec, NodePlan, PlanError, plan_node
 from services.supervisor.node.roles import ACCEPTS_LINKS, RoleSpec
 from services.supervisor.node.state import Node, Rendezvous
@@ -36,7 +35,9 @@ def open_node(
         try:
             write_pid_file(options.pid_file)
         except OSError as error:
-            raise StartError(f"Could not write pidfile: open {options.pid_file}: {format_errno(error)}") from error
+            reason = os.strerror(error.errno or 0)
+            text = f"Could not write pidfile: open {options.pid_file}: {reason[:1].lower()}{reason[1:]}"
+            raise StartError(text) from error
     try:
         plan = plan_node(options, roles=roles)
     except PlanError as error:
