@@ -270,8 +270,7 @@ def build_api(core: Core) -> Api:
         store,
         publisher=publisher,
         interest=core.interest,
-        log=core.resources.log,
-        incarnation=store.incarnation,
+        log=log,
         # Plaintext must not be written to the directory of an encrypted store.
         spool_directory=None if settings.options.encryption_key else settings.directory,
         max_payload=settings.max_payload,

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 import trio
 
 from services.jetstream_node.backup.consumers import add_saved_consumers, encode_saved_consumers
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.process.batches import PAGE_SIZE
 
 
-async def read_saved_consumers(store: StreamStore, group: int) -> dict[str, bytes]:
+async def read_saved_consumers(store: WorkerClient, group: int) -> dict[str, bytes]:
     """Return each consumer as an encoded `SavedConsumer`, by its name."""
     saved, after = dict[str, bytes](), ""
     while page := await store.query(group, queries.ConsumerStates(after=after, limit=PAGE_SIZE)):

@@ -7,7 +7,7 @@ from typing import Final
 
 from services.jetstream_node.schema.config import StreamConfig, StreamSource
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.sources import format_label
 from services.shared.backup.requests import HEADROOM_BYTES
@@ -31,7 +31,7 @@ def check_batch_size(size: int, *, max_payload: int) -> None:
 
 
 async def load_batch(
-    store: StreamStore,
+    store: WorkerClient,
     stream: Stream,
     entries: bytes,
     remove: Sequence[SequenceRange] = (),

@@ -14,7 +14,7 @@ from services.jetstream_node.backup.consumer_reader import read_saved_consumers
 from services.jetstream_node.backup.consumers import encode_archive_head
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.schema.errors import ApiError, as_api_error
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import ClientInfo, backup_event
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.transport.interest import InterestWatches
@@ -53,12 +53,11 @@ class BackupTransfers:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         *,
         publisher: Publisher,
         interest: InterestWatches,
         log: Logger,
-        incarnation: int,
         spool_directory: str | None,
         max_payload: int,
         has_gateway: bool,
@@ -70,8 +69,6 @@ class BackupTransfers:
         self._spool_directory = spool_directory
         self._max_payload = max_payload
         self._has_gateway = has_gateway
-        self.incarnation = incarnation
-        """Unique to this run of the process. A restore does not outlive the incarnation that started it."""
         self._active: dict[str, trio.MemorySendChannel[Delivery]] = {}
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -21,7 +21,7 @@ from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import ConsumerInfo
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import META, Counters, DiskWaits, GroupStatus, LocalUsage
@@ -34,7 +34,7 @@ class StatsCollector:
     def __init__(
         self,
         accounts: Mapping[int, Account],
-        store: StreamStore,
+        store: WorkerClient,
         info_builder: InfoBuilder,
         leaders: LeaderTracker,
         machine: MetaStateMachine,

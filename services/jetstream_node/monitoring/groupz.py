@@ -15,7 +15,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamA
 from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
 from services.shared.process.node_usage import own_usage
@@ -49,7 +49,7 @@ class GroupReporter:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         machine: MetaStateMachine,
         nodes: Membership,
         leaders: LeaderTracker,

@@ -14,7 +14,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.directory import list_quarantined
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.registry import Registry
 from services.shared.engine.operations import META, Inspect
@@ -33,7 +33,7 @@ class IncidentReporter:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         registry: Registry,
         nodes: Membership,
         info_builder: InfoBuilder,

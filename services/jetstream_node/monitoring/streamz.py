@@ -15,7 +15,7 @@ from services.jetstream_node.monitoring.findings import list_sources
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Consumer, Registry, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import Counters
@@ -38,7 +38,7 @@ class StreamLister:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         registry: Registry,
         nodes: Membership,
         leaders: LeaderTracker,

@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.capacity import find_consumer_limit
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.settings import NodeSettings
@@ -53,7 +53,7 @@ class Surveyor:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         engine: ForwardingEngine,
         registry: Registry,
         settings: NodeSettings,

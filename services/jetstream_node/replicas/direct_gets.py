@@ -9,7 +9,7 @@ import trio
 
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.staging import is_staged
@@ -47,7 +47,7 @@ class _Reader:
 class DirectGetSubscriptions:
     """Keeps the direct get subscriptions in line with the replicas and their configuration."""
 
-    def __init__(self, store: StreamStore, registry: Registry, *, domain: str, log: Logger) -> None:
+    def __init__(self, store: WorkerClient, registry: Registry, *, domain: str, log: Logger) -> None:
         self._log = log
         self._store = store
         self._registry = registry

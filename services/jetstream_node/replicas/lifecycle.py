@@ -14,7 +14,7 @@ from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
@@ -57,7 +57,7 @@ class StreamLifecycle:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         *,
         domain: str,
         source_links: SourceLinks,

@@ -18,7 +18,7 @@ from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.guarantees import allows_stale_reads
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.staging import encode_engine_config, is_engine_config
@@ -67,7 +67,7 @@ class Reconciler:
         self,
         machine: MetaStateMachine,
         registry: Registry,
-        store: StreamStore,
+        store: WorkerClient,
         *,
         lifecycle: StreamLifecycle,
         leaders: LeaderTracker,

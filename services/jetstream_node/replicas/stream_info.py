@@ -18,7 +18,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.schema.config import count_consumer_replicas, encode_config
 from services.jetstream_node.schema.info import Alternate, ClusterInfo, ConsumerInfo, Origins, StreamInfo
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine.operations import GroupStatus, RaftStatus
 from services.shared.engine.queries import ConsumerView, StreamState
@@ -36,7 +36,7 @@ class InfoBuilder:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         source_links: SourceLinks,
         leaders: LeaderTracker,
         *,

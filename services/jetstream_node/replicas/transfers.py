@@ -13,7 +13,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine.operations import META, CompleteTransfer, TransferLeadership
 
 ACK_GRACE_S: Final = 0.05
@@ -34,7 +34,7 @@ class _Transfer:
 class LeaderTransfers:
     """Prepares the transfers that the stream worker begins, whether the control plane has asked for them or not."""
 
-    def __init__(self, store: StreamStore, leaders: LeaderTracker, claims: Claims, lifecycle: StreamLifecycle) -> None:
+    def __init__(self, store: WorkerClient, leaders: LeaderTracker, claims: Claims, lifecycle: StreamLifecycle) -> None:
         self._store = store
         self._leaders = leaders
         self._claims = claims

@@ -18,7 +18,7 @@ from services.jetstream_node.schema.config import count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.engine import commands, queries
 from services.shared.engine.operations import (
@@ -37,7 +37,7 @@ class RpcHandlers:
 
     __slots__ = ("_info_builder", "_meta", "_registry", "_store")
 
-    def __init__(self, registry: Registry, store: StreamStore, meta: MetaStore, info_builder: InfoBuilder) -> None:
+    def __init__(self, registry: Registry, store: WorkerClient, meta: MetaStore, info_builder: InfoBuilder) -> None:
         self._registry = registry
         self._store = store
         self._meta = meta

@@ -18,7 +18,7 @@ from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
 from services.jetstream_node.sourcing.identity import HistoryChange, describe_difference, mark_mirror
 from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.sources import format_label
 from services.shared.engine import commands, queries
 from services.shared.engine.documents import SourceJson
@@ -86,7 +86,7 @@ class Link:
     """
 
     def __init__(
-        self, number: int, origin: OriginClient, store: StreamStore, pacer: Pacer, log: Logger, harms: HarmCounts
+        self, number: int, origin: OriginClient, store: WorkerClient, pacer: Pacer, log: Logger, harms: HarmCounts
     ) -> None:
         self.number: Final = number
         self.origin = origin

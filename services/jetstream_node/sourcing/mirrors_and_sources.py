@@ -23,7 +23,7 @@ from services.jetstream_node.sourcing.consumer_request import format_consumer_na
 from services.jetstream_node.sourcing.identity import HistoryChange
 from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link, Pacer, describe_source
 from services.jetstream_node.sourcing.origin_client import OriginClient
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.sources import SourceKey, build_key, format_label, list_sources
 from services.jetstream_node.streams.staging import is_staged
@@ -69,7 +69,7 @@ class SourceLinks:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         requester: Requester,
         machine: MetaStateMachine,
         *,

@@ -19,7 +19,7 @@ from services.jetstream_node.storage.encryption import (
 )
 from services.jetstream_node.storage.kept_files import KeptFiles, StoredCopy, read_copy
 from services.jetstream_node.storage.meta_store import FILES as META_FILES
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.operations import SetKeys
 from services.shared.files.atomic_write import CorruptFileError, quarantine_file, write_checksummed
@@ -110,7 +110,7 @@ class KeyRotation:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         directory: str,
         keys: FileKeys,
         *,

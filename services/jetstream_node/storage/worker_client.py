@@ -79,7 +79,10 @@ class WorkerListener(Protocol):
 
 
 class WorkerClient:
-    """Implements `StreamStore` on top of the stream worker. `defer` submits the commands of one turn together."""
+    """Stream storage and replication. `defer` submits the commands of one turn together.
+
+    Async methods return once their change is on disk, and raise ApiError on failure.
+    """
 
     def __init__(
         self,
@@ -104,7 +107,7 @@ class WorkerClient:
         self.meta_bytes = 0
         """The size of all meta entries that this process has applied."""
         self.incarnation = random.getrandbits(53)
-        """Random ID of this run of the process."""
+        """Random ID of this run of the process. A restore does not outlive the incarnation that started it."""
         self._request_ids = itertools.count(1)
         self._pending = PendingRequests[object]()
         self.failure = ""
@@ -192,6 +195,7 @@ class WorkerClient:
         self._worker.operate(MetaStored(index, state.encode()))
 
     async def open(self, assignment: StreamAssignment) -> None:
+        """Open or create the local replica of a stream."""
         setup = StreamSetup(
             name=(assignment.final_config or assignment.config).name,
             account=self._account_id_of(assignment.account),
@@ -209,18 +213,23 @@ class WorkerClient:
         await self.operate(operations.OpenStream(setup, encode_engine_config(assignment.config), placement))
 
     async def execute(self, group: int, command: Command[T]) -> T:
+        """Execute a command on a stream that this node leads."""
         return cast("T", await self._request(partial(self._worker.command, group, command), is_deferred=True))
 
     async def query(self, group: int, query: Query[T]) -> T:
+        """Run a read-only query on a stream."""
         return cast("T", await self._request(partial(self._worker.query, group, query)))
 
     async def operate(self, operation: Operation[T]) -> T:
+        """Run an operation on the Raft groups, files or limits of this node."""
         return cast("T", await self._request(partial(self._worker.operate, operation)))
 
     def operate_nowait(self, operation: Operation[None]) -> None:
+        """Submit an operation that cannot fail, without waiting for it."""
         self._worker.operate(operation)
 
     def led_totals(self, account: int) -> list[TierUsage]:
+        """Return the totals of an account's streams that this node leads."""
         return self._worker.led_totals(account)
 
     def stalled_s(self) -> float:
@@ -232,16 +241,21 @@ class WorkerClient:
         return self._worker.busy_ns() / 1e9
 
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:
+        """Add subscriptions. Each tag identifies the group that receives the messages."""
         self._worker.subscribe(subscriptions)
 
     def withdraw_interest(self, subscriptions: Sequence[Subscription]) -> None:
+        """Stop advertising subscriptions but still accept in-flight messages. Subscribing again reverses this."""
         self._worker.unsubscribe(subscriptions, drain=True)
 
     def unsubscribe(self, subscriptions: Sequence[Subscription]) -> None:
+        """Remove subscriptions."""
         self._worker.unsubscribe(subscriptions)
 
     def watch(self, account: int, subject: str, queue: str, watch: int) -> None:
+        """Start watching a subject for subscribers."""
         self._worker.watch_interest(account, subject, queue, watch)
 
     def unwatch(self, watch: int) -> None:
+        """Cancel an interest watch."""
         self._worker.unwatch_interest(watch)

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine.messages import CONTROL_PLANE_WATCH
 
 _BRIEF_WAIT_S: Final = 0.05
@@ -17,7 +17,7 @@ _BRIEF_WAIT_S: Final = 0.05
 class InterestWatches:
     """The control plane's interest watches. Only literal subscriptions count, not matching wildcards."""
 
-    def __init__(self, store: StreamStore) -> None:
+    def __init__(self, store: WorkerClient) -> None:
         self._store = store
         self._ids = itertools.count(CONTROL_PLANE_WATCH)
         self._callbacks: dict[int, Callable[[bool], None]] = {}

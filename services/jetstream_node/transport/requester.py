@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.transport.tags import RESPONSE_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message, Subscription
@@ -27,7 +27,7 @@ class Requester:
     """Sends requests through `publish` and collects their responses."""
 
     def __init__(
-        self, store: StreamStore, *, publish: Callable[[Sequence[Message]], None], use_scopes: bool = False
+        self, store: WorkerClient, *, publish: Callable[[Sequence[Message]], None], use_scopes: bool = False
     ) -> None:
         self._use_scopes = use_scopes
         self._store = store

@@ -21,7 +21,7 @@ from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Stream
@@ -43,7 +43,7 @@ class BackupHandlers:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         assigner: StreamAssigner,
         rpc: PeerRpc,
         backups: BackupTransfers,
@@ -142,7 +142,7 @@ class BackupHandlers:
                 # Streams and limits may have changed during the upload.
                 config = self._validate(account, config)
                 stream = await self._assigner.create(
-                    account, config, created=now, restoring=self._backups.incarnation, reply=reply
+                    account, config, created=now, restoring=self._store.incarnation, reply=reply
                 )
             try:
                 await self._load_backup(account, stream, spool, state=state, now=now)

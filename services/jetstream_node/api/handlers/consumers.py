@@ -20,7 +20,7 @@ from services.jetstream_node.schema.decoding import decode, decode_optional, is_
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.info import ConsumerInfo
 from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
@@ -57,7 +57,7 @@ class ConsumerHandlers:
     def __init__(
         self,
         lifecycle: StreamLifecycle,
-        store: StreamStore,
+        store: WorkerClient,
         *,
         info_builder: InfoBuilder,
         capacity: Capacity,

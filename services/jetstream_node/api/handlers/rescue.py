@@ -14,7 +14,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.meta_group import RESCUE_NS
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import Advisory, meta_rescue
 from services.shared.engine.operations import META, GroupStatus, Rescue
 from services.shared.telemetry.log import Logger
@@ -25,7 +25,7 @@ class RescueHandler:
     """Handles `META.RESCUE` on this node."""
 
     def __init__(
-        self, store: StreamStore, nodes: Membership, *, advise: Callable[[int, Advisory], None], log: Logger
+        self, store: WorkerClient, nodes: Membership, *, advise: Callable[[int, Advisory], None], log: Logger
     ) -> None:
         self._store = store
         self._nodes = nodes

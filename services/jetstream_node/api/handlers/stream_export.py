@@ -11,7 +11,7 @@ import msgspec
 from services.jetstream_node.api.handlers.request import Binary, Request
 from services.jetstream_node.backup.consumer_reader import encode_export, read_saved_consumers
 from services.jetstream_node.schema.errors import ApiError, invalid_json
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
 from services.shared.backup.reader import BATCH_BYTES
 from services.shared.backup.requests import ExportRequest, Piece
@@ -44,7 +44,7 @@ class _Held(NamedTuple):
 class ExportHandler:
     """Keeps no state between requests, except for a response that exceeds `max_payload`."""
 
-    def __init__(self, store: StreamStore, *, max_payload: int) -> None:
+    def __init__(self, store: WorkerClient, *, max_payload: int) -> None:
         self._store = store
         self._max_payload = max_payload
         self._held: defaultdict[str, dict[int, _Held]] = defaultdict(dict)

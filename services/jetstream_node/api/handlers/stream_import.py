@@ -17,7 +17,7 @@ from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.backup.requests import ImportBatch
@@ -32,7 +32,7 @@ class ImportHandler:
     """Runs on the leader of the staged stream."""
 
     def __init__(
-        self, store: StreamStore, lifecycle: StreamLifecycle, machine: MetaStateMachine, *, max_payload: int
+        self, store: WorkerClient, lifecycle: StreamLifecycle, machine: MetaStateMachine, *, max_payload: int
     ) -> None:
         self._store = store
         self._lifecycle = lifecycle

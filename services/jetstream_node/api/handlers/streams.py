@@ -33,7 +33,7 @@ from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, 
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.guarantees import refuse_new_sync_interval
@@ -62,7 +62,7 @@ class StreamHandlers:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         assigner: StreamAssigner,
         mover: StreamMover,
         rpc: PeerRpc,

@@ -9,7 +9,7 @@ import trio
 from services.jetstream_node.api.handlers.account_usage import AccountUsage, sum_led_totals, sum_streams
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account
 
 
@@ -28,7 +28,7 @@ class _Rounds:
 class UsageCollector:
     """Asks each node for its totals, and for each stream only if those do not add up."""
 
-    def __init__(self, store: StreamStore, rpc: PeerRpc) -> None:
+    def __init__(self, store: WorkerClient, rpc: PeerRpc) -> None:
         self._store = store
         self._rpc = rpc
         self._rounds: defaultdict[int, _Rounds] = defaultdict(_Rounds)

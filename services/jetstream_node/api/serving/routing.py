@@ -16,7 +16,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Stream
 from services.shared.engine.operations import META, ConfirmLeadership
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -60,7 +60,7 @@ class RequestRouter:
 
     def __init__(
         self,
-        store: StreamStore,
+        store: WorkerClient,
         leaders: LeaderTracker,
         reconciler: Reconciler,
         nodes: Membership,
