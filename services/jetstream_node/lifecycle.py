@@ -150,7 +150,7 @@ class JetStreamNode:
             count_harm=core.surveyor.count_notification,
         )
         await nursery.start(core.transfers.run, self._api.server.wait_answered)
-        nursery.start_soon(core.store.run, events, notifications.handle, name="streams")
+        nursery.start_soon(core.store.run, events.on_meta_entry, events.handle, notifications.handle, name="streams")
         for part in (self._api.server, core.source_links, self._api.backups, core.rpc_server):
             await nursery.start(part.run)
         if (system := core.publisher.system) is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import assert_never
 
 from msgspec.structs import replace
 
@@ -15,12 +16,20 @@ from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.jetstream_node.storage.key_files import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.storage.worker_client import NodeEvent
 from services.shared.engine.operations import META
-from services.shared.engine.stream_events import Incident, RoleName
+from services.shared.engine.stream_events import (
+    Incident,
+    IncidentReported,
+    MembershipChanged,
+    MetaSnapshotReceived,
+    RoleChanged,
+    TransferChanged,
+)
 
 
 class WorkerEvents:
-    """Implements `WorkerListener`. `halt` stops the role with a fatal error.
+    """Receives what the worker reports without a request. `halt` stops the role with a fatal error.
 
     `on_nodes_changed` is called after a meta entry that may have changed a node's name or cluster.
     """
@@ -56,33 +65,34 @@ class WorkerEvents:
         self._check_format()
         return change
 
-    def on_meta_snapshot(self, index: int, state: str) -> None:
-        """Install a snapshot of the meta state."""
-        self._meta.install_snapshot(index, state)
-        self._on_nodes_changed()
-        self._check_format()
+    def handle(self, event: NodeEvent) -> None:
+        """Pass an event to the parts that it concerns."""
+        match event:
+            case MetaSnapshotReceived(index, state):
+                self._meta.install_snapshot(index, state.decode())
+                self._on_nodes_changed()
+                self._check_format()
+            case RoleChanged(group, role, leader, term):
+                self._leaders.update(group, leader, term=term)
+                if group == META:
+                    self._meta_group.on_role_change(role)
+                else:
+                    self._reconciler.on_role_change(group, role)
+            case TransferChanged(group, is_active):
+                self._transfers.on_change(group, is_active=is_active)
+            case MembershipChanged(group, change_index, _):
+                if group != META:
+                    self._reconciler.on_membership_change(group, change_index)
+            case IncidentReported(group, incident):
+                self._on_incident(group, incident)
+            case _:
+                assert_never(event)
 
     def _check_format(self) -> None:
         if problem := self._meta.format_problem():
             self._halt(f"Can't run JetStream: {problem}")
 
-    def on_role_change(self, group: int, role: RoleName, leader: int, term: int) -> None:
-        """Record a group's new leader and this node's role in it."""
-        self._leaders.update(group, leader, term=term)
-        if group == META:
-            self._meta_group.on_role_change(role)
-        else:
-            self._reconciler.on_role_change(group, role)
-
-    def on_transfer_change(self, group: int, *, is_active: bool) -> None:
-        self._transfers.on_change(group, is_active=is_active)
-
-    def on_membership_change(self, group: int, change_index: int) -> None:
-        """Report a completed membership change to the reconciler."""
-        if group != META:
-            self._reconciler.on_membership_change(group, change_index)
-
-    def on_incident(self, group: int, incident: Incident) -> None:
+    def _on_incident(self, group: int, incident: Incident) -> None:
         """React to a replica incident, or report it to the operator."""
         match incident.kind:
             case "checkpoint_wanted":

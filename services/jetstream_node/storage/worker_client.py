@@ -7,7 +7,7 @@ import json
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol, TypeVar, assert_never, cast
+from typing import Final, TypeAlias, TypeVar, cast
 
 import trio
 
@@ -29,7 +29,6 @@ from services.shared.engine.operations import (
 )
 from services.shared.engine.queries import Query
 from services.shared.engine.stream_events import (
-    Incident,
     IncidentReported,
     MembershipChanged,
     MetaEntryCommitted,
@@ -38,7 +37,6 @@ from services.shared.engine.stream_events import (
     RequestCompleted,
     RequestFailed,
     RoleChanged,
-    RoleName,
     StorageWarning,
     StreamEvent,
     StreamNotified,
@@ -54,28 +52,10 @@ from services.shared.wire.go_json.encoding import to_json
 EVENTS_MAX: Final = 512
 
 T = TypeVar("T")
-
-
-class WorkerListener(Protocol):
-    """Receives unsolicited events from the stream worker."""
-
-    def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
-        """Apply a committed meta entry and return the result for its proposer."""
-
-    def on_meta_snapshot(self, index: int, state: str) -> None:
-        """Install a snapshot of the meta state at `index`, sent because this node fell behind."""
-
-    def on_role_change(self, group: int, role: RoleName, leader: int, term: int) -> None:
-        """Handle a change of a group's leader or of this node's Raft role."""
-
-    def on_transfer_change(self, group: int, *, is_active: bool) -> None:
-        """Handle the beginning or the failure of a leadership transfer."""
-
-    def on_membership_change(self, group: int, change_index: int) -> None:
-        """Handle a completed membership change in a group that this node leads."""
-
-    def on_incident(self, group: int, incident: Incident) -> None:
-        """Handle an incident on a local replica."""
+NodeEvent: TypeAlias = MetaSnapshotReceived | RoleChanged | TransferChanged | MembershipChanged | IncidentReported
+"""The events that other parts of the node react to."""
+ApplyEntry: TypeAlias = Callable[[int, MetaEntry], AssignmentChange | None]
+"""Applies the committed meta entry at an index, and returns the result for its proposer."""
 
 
 class WorkerClient:
@@ -113,15 +93,21 @@ class WorkerClient:
         self.failure = ""
         """The current WAL write error, or an empty string."""
 
-    async def run(self, listener: WorkerListener, notify: Callable[[int, Notification], None]) -> None:
+    async def run(
+        self, apply: ApplyEntry, on_event: Callable[[NodeEvent], None], notify: Callable[[int, Notification], None]
+    ) -> None:
         """Dispatch worker events until cancelled. `notify` receives each notification with its group."""
         while True:
             await trio.lowlevel.wait_readable(self._worker.events_fd)
             for event in self._worker.events(at_most=EVENTS_MAX):
-                self._handle_event(event, listener, notify)
+                self._handle_event(event, apply, on_event, notify)
 
     def _handle_event(
-        self, event: StreamEvent, listener: WorkerListener, notify: Callable[[int, Notification], None]
+        self,
+        event: StreamEvent,
+        apply: ApplyEntry,
+        on_event: Callable[[NodeEvent], None],
+        notify: Callable[[int, Notification], None],
     ) -> None:
         match event:
             case RequestCompleted(request_id, reply):
@@ -135,19 +121,9 @@ class WorkerClient:
                 self.meta_bytes += len(data)
                 entry = json.loads(data)
                 proposer = entry.pop("by", [0, 0])
-                outcome = listener.on_meta_entry(index, decode_entry(entry))
+                outcome = apply(index, decode_entry(entry))
                 if proposer[0] == self.incarnation:
                     self._pending.deliver(proposer[1], outcome)
-            case MetaSnapshotReceived(index, state):
-                listener.on_meta_snapshot(index, state.decode())
-            case RoleChanged(group, role, leader, term):
-                listener.on_role_change(group, role, leader, term)
-            case TransferChanged(group, is_active):
-                listener.on_transfer_change(group, is_active=is_active)
-            case MembershipChanged(group, change_index, _):
-                listener.on_membership_change(group, change_index)
-            case IncidentReported(group, incident):
-                listener.on_incident(group, incident)
             case StorageWarning(text):
                 self._log.warn(f"JetStream: {text}")
             case WalStatusChanged(text):
@@ -157,7 +133,7 @@ class WorkerClient:
                     self._log.error(f"JetStream: messages cannot be stored: {text}")
                 self.failure = text
             case _:
-                assert_never(event)
+                on_event(event)
 
     async def _request(self, send: Callable[[int], None], *, is_deferred: bool = False) -> object:
         request_id = next(self._request_ids)
