@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from enum import Enum, auto
 from types import TracebackType
 from typing import Final
@@ -37,9 +39,14 @@ class AssignmentLock:
         self._holders = 0
         self._waiters: deque[_Waiter] = deque()
 
-    def hold(self, mode: Mode) -> LockHold:
-        """Return a context manager that holds the lock in `mode`."""
-        return LockHold(self, mode)
+    @asynccontextmanager
+    async def hold(self, mode: Mode) -> AsyncIterator[None]:
+        """Hold the lock in `mode` for the duration of the block."""
+        await self.acquire(mode)
+        try:
+            yield
+        finally:
+            self.release()
 
     async def acquire(self, mode: Mode) -> None:
         """Wait for the lock. This does not yield to the event loop if it is available."""
@@ -80,18 +87,3 @@ class AssignmentLock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.release()
-
-
-class LockHold(Struct, frozen=True):
-    """Holds `lock` in `mode` while it is entered."""
-
-    lock: AssignmentLock
-    mode: Mode
-
-    async def __aenter__(self) -> None:
-        await self.lock.acquire(self.mode)
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.lock.release()

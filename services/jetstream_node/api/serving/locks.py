@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable
-from types import TracebackType
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, TypeAlias
 
 import trio
@@ -22,6 +22,8 @@ _BODY_BYTES_MAX: Final = 4096
 
 StreamKey: TypeAlias = tuple[int, str]
 """Account ID and stream name."""
+StreamLock: TypeAlias = AbstractAsyncContextManager[None]
+"""Waits for all earlier conflicting locks on entry, and releases on exit."""
 
 
 class StreamLocks:
@@ -43,40 +45,23 @@ class StreamLocks:
         if scope == WHOLE_STREAM:
             latest.clear()
         done = latest[scope] = trio.Event()
-        return StreamLock(self, (stream, scope), predecessors, done)
+        return self._hold(stream, scope, predecessors, done)
 
-    def release(self, stream: StreamKey, scope: str, done: trio.Event) -> None:
-        """Release a lock and wake its waiters."""
-        done.set()
-        latest = self._latest.get(stream, {})
-        if latest.get(scope) is done:
-            del latest[scope]
-            if not latest:
-                del self._latest[stream]
-
-
-class StreamLock:
-    """An async context manager that waits for all earlier conflicting locks on entry and releases on exit."""
-
-    __slots__ = ("_done", "_key", "_locks", "_predecessors")
-
-    def __init__(
-        self, locks: StreamLocks, key: tuple[StreamKey, str], predecessors: Iterable[trio.Event], done: trio.Event
-    ) -> None:
-        self._locks = locks
-        self._key = key
-        self._predecessors = predecessors
-        self._done = done
-
-    async def __aenter__(self) -> None:
-        for event in self._predecessors:
+    @asynccontextmanager
+    async def _hold(
+        self, stream: StreamKey, scope: str, predecessors: Iterable[trio.Event], done: trio.Event
+    ) -> AsyncIterator[None]:
+        for event in predecessors:
             await event.wait()
-        self._predecessors = ()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._locks.release(*self._key, self._done)
+        try:
+            yield
+        finally:
+            done.set()
+            latest = self._latest.get(stream, {})
+            if latest.get(scope) is done:
+                del latest[scope]
+                if not latest:
+                    del self._latest[stream]
 
 
 class LockScopes:
