@@ -10,13 +10,14 @@ import trio
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.monitoring.healthz import NodeHealth, UnloadedStream
+from services.jetstream_node.monitoring.healthz import NodeHealth
 from services.jetstream_node.replicas.disk_stalls import STALL_S, describe_stall
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.transport.router_link import RouterLink
 from services.shared.engine.operations import META, Inspect
+from services.shared.system.reports import StreamName
 
 BLOCKED_S: Final = 5.0
 """Monitoring pages stop waiting for a stream worker that has been stalled for this long."""
@@ -87,7 +88,7 @@ class HealthMonitor:
             stream.assignment for _, stream in self._registry.by_group.values() if local_id in stream.assignment.peers
         ]
         unloaded = [
-            UnloadedStream(each.account, each.config.name) for each in self._list_unloaded() if local_id in each.peers
+            StreamName(each.account, each.config.name) for each in self._list_unloaded() if local_id in each.peers
         ]
         faults = {assignment.group: self._reconciler.unavailable_reason(assignment) for assignment in assignments}
         try:

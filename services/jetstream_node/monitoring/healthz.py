@@ -8,13 +8,7 @@ from msgspec import Struct, field
 
 from services.jetstream_node.streams.registry import Account
 from services.shared.system.healthz import Fault, HealthError, HealthzOptions, check_listeners, check_options
-
-
-class UnloadedStream(Struct, frozen=True):
-    """A stream that is assigned to this node, but stays closed until its account is loaded."""
-
-    account: str
-    stream: str
+from services.shared.system.reports import StreamName
 
 
 class NodeHealth(Struct, frozen=True, kw_only=True):
@@ -24,7 +18,8 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     storage: str = ""
     meta: str = ""
     streams: Mapping[int, str] = field(default_factory=dict)
-    unloaded: Sequence[UnloadedStream] = ()
+    unloaded: Sequence[StreamName] = ()
+    """The streams that are assigned to this node, but stay closed until their account is loaded."""
 
 
 def find_faults(

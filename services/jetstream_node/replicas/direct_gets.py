@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 import trio
+from msgspec import Struct
 
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
@@ -32,16 +33,13 @@ DRAIN_S: Final = 0.5
 """How long a replica accepts the requests that were sent before it withdrew its interest."""
 
 
-class _Reader:
+class _Reader(Struct, eq=False):
     """A replica that may answer."""
 
-    __slots__ = ("has_caught_up", "is_leader", "is_polled", "subscriptions")
-
-    def __init__(self) -> None:
-        self.subscriptions: set[Subscription] = set()
-        self.is_leader = False
-        self.is_polled = False
-        self.has_caught_up = False
+    subscriptions: set[Subscription] = set()
+    is_leader: bool = False
+    is_polled: bool = False
+    has_caught_up: bool = False
 
 
 class DirectGetSubscriptions:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Container
 from enum import Enum, auto
 
+from msgspec import Struct
+
 from services.jetstream_node.meta.state_machine import StreamAssignment
 
 
@@ -30,46 +32,30 @@ class Step(Enum):
     """Start accepting messages and API requests."""
 
 
-class ReplicaState:
+class ReplicaState(Struct, eq=False):
     """Reconciliation state of one stream on this node."""
 
-    __slots__ = (
-        "caught_up_term",
-        "completed_move",
-        "is_leader",
-        "is_new",
-        "is_open",
-        "is_readable",
-        "is_serving",
-        "lost_leadership",
-        "on_disk",
-        "open_error",
-        "requested_move",
-        "version",
-    )
-
-    def __init__(self) -> None:
-        self.on_disk = False
-        """Whether the stream may have files on disk."""
-        self.is_new = False
-        """The stream was created empty while this process ran, and this node has not served it yet."""
-        self.is_open = False
-        self.open_error = ""
-        """The error from the last failed attempt to open the stream."""
-        self.is_leader = False
-        self.lost_leadership = False
-        """Leadership was lost after serving began, so cached state and subscriptions may be stale."""
-        self.is_serving = False
-        self.is_readable = False
-        """The replica is an intact, caught-up voter, or was one when it lost its leader."""
-        self.version = 0
-        """Meta log index of the last configuration that the stream's own log is known to have."""
-        self.caught_up_term = 0
-        """The last term in which this node, as the stream's leader, has caught up with the meta log."""
-        self.requested_move = 0
-        """Meta log index of the last move submitted to the group."""
-        self.completed_move = 0
-        """Meta log index of the last move that the group completed."""
+    on_disk: bool = False
+    """Whether the stream may have files on disk."""
+    is_new: bool = False
+    """The stream was created empty while this process ran, and this node has not served it yet."""
+    is_open: bool = False
+    open_error: str = ""
+    """The error from the last failed attempt to open the stream."""
+    is_leader: bool = False
+    lost_leadership: bool = False
+    """Leadership was lost after serving began, so cached state and subscriptions may be stale."""
+    is_serving: bool = False
+    is_readable: bool = False
+    """The replica is an intact, caught-up voter, or was one when it lost its leader."""
+    version: int = 0
+    """Meta log index of the last configuration that the stream's own log is known to have."""
+    caught_up_term: int = 0
+    """The last term in which this node, as the stream's leader, has caught up with the meta log."""
+    requested_move: int = 0
+    """Meta log index of the last move submitted to the group."""
+    completed_move: int = 0
+    """Meta log index of the last move that the group completed."""
 
 
 def next_step(

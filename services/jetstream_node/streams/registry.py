@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from msgspec import Raw
+from msgspec import Raw, Struct
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
@@ -75,16 +75,13 @@ class StreamTotals:
         )
 
 
-class Consumer:
+class Consumer(Struct, eq=False):
     """A registered consumer. `watch` is the ID of the interest watch on its deliver subject, or 0."""
 
-    __slots__ = ("config", "created", "name", "watch")
-
-    def __init__(self, name: str, config: ConsumerConfig, created: str, watch: int = 0) -> None:
-        self.name = name
-        self.config = config
-        self.created = created
-        self.watch = watch
+    name: str
+    config: ConsumerConfig
+    created: str
+    watch: int = 0
 
 
 class Stream:

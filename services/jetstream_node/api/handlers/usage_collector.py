@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 import trio
+from msgspec import Struct
 
 from services.jetstream_node.api.handlers.account_usage import AccountUsage, sum_led_totals, sum_streams
 from services.jetstream_node.rpc import messages
@@ -13,16 +14,13 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account
 
 
-class _Rounds:
+class _Rounds(Struct, eq=False):
     """The collections for one account, which run one at a time."""
 
-    __slots__ = ("finished", "running", "started", "usage")
-
-    def __init__(self) -> None:
-        self.started = 0
-        self.finished = 0
-        self.running: trio.Event | None = None
-        self.usage: AccountUsage = {}
+    started: int = 0
+    finished: int = 0
+    running: trio.Event | None = None
+    usage: AccountUsage = {}
 
 
 class UsageCollector:
