@@ -28,8 +28,6 @@ class StoredSizes:
     Reservations cover only streams with `max_bytes`.
     """
 
-    __slots__ = ("_by_group", "_by_node")
-
     def __init__(self) -> None:
         self._by_group: dict[int, int] = {}
         self._by_node: Counter[tuple[int, str]] = Counter()

@@ -17,8 +17,6 @@ NODES_MAX: Final = 1000
 class Roster:
     """The latest announcement of each node in this domain. Peers are the nodes that have the same home as this one."""
 
-    __slots__ = ("_domain", "_peers", "local")
-
     def __init__(self, local: Announcement) -> None:
         self.local = local
         self._peers: dict[int, tuple[Announcement, int]] = {}

@@ -32,8 +32,6 @@ def record_stream(load: NodeLoad, config: StreamConfig, sign: int) -> None:
 class NodeLoads:
     """The load of each node."""
 
-    __slots__ = ("_by_node",)
-
     def __init__(self) -> None:
         self._by_node: defaultdict[int, NodeLoad] = defaultdict(NodeLoad)
 

@@ -116,22 +116,6 @@ class _Snapshot(Struct, frozen=True, kw_only=True):
 class MetaStateMachine:
     """The meta state as of log index `applied`. Group IDs are never reused."""
 
-    __slots__ = (
-        "_next_group",
-        "_skipped",
-        "applied",
-        "assignments",
-        "backups",
-        "by_group",
-        "epoch",
-        "loads",
-        "membership_index",
-        "nodes",
-        "removed",
-        "store_format",
-        "unsettled",
-    )
-
     def __init__(self) -> None:
         self.assignments: dict[tuple[str, str], StreamAssignment] = {}
         self.by_group: dict[int, StreamAssignment] = {}

@@ -41,20 +41,6 @@ class StreamLifecycle:
     router, and would otherwise wait behind all the batches.
     """
 
-    __slots__ = (
-        "_advise",
-        "_dead_letters",
-        "_domain",
-        "_hold_output",
-        "_indexes",
-        "_restricted",
-        "_served",
-        "_source_links",
-        "_staged",
-        "_store",
-        "_wait_for_router",
-    )
-
     def __init__(
         self,
         store: WorkerClient,

@@ -32,8 +32,6 @@ EMPTY_STATE: Final = StreamState(
 class InfoBuilder:
     """Builds info objects. `name` is this node's server name; `context` is None on a standalone node."""
 
-    __slots__ = ("_domain", "_leaders", "_source_links", "_store", "context", "standalone_cluster")
-
     def __init__(
         self,
         store: WorkerClient,

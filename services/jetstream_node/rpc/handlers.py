@@ -35,8 +35,6 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class RpcHandlers:
     """Executes calls from this node and its peers."""
 
-    __slots__ = ("_info_builder", "_meta", "_registry", "_store")
-
     def __init__(self, registry: Registry, store: WorkerClient, meta: MetaStore, info_builder: InfoBuilder) -> None:
         self._registry = registry
         self._store = store

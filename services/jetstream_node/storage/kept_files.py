@@ -59,8 +59,6 @@ def _fingerprint(path: str) -> _Fingerprint | None:
 class KeptFiles:
     """Remembers what some files of a directory hold, and writes them again if another program changes them."""
 
-    __slots__ = ("_directory", "_files", "_unreported")
-
     def __init__(self, directory: str) -> None:
         self._directory = directory
         self._files: dict[str, _Kept] = {}

@@ -72,19 +72,6 @@ def parse_node_file(text: str) -> StoredNode:
 class NodeFile:
     """Loads or creates `node.json`. Damage is repaired and reported through `warn`; other read errors are raised."""
 
-    __slots__ = (
-        "_files",
-        "_revision",
-        "guest_of",
-        "has_data",
-        "is_alone",
-        "is_complete",
-        "is_unverified",
-        "meta_id",
-        "node_id",
-        "vote",
-    )
-
     def __init__(
         self, directory: str, *, name: str, clustered: bool, keys: FileKeys, warn: Callable[[str], None]
     ) -> None:

@@ -276,8 +276,6 @@ class Registry:
     `totals` covers all accounts, and includes the `pending_count` streams that are proposed but not committed.
     """
 
-    __slots__ = ("_by_name", "_removed", "accounts", "by_group", "pending_count", "totals")
-
     def __init__(self, accounts: dict[int, Account]) -> None:
         self.accounts = accounts
         self._by_name: dict[str, Account] = {}

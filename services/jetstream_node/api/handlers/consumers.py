@@ -43,17 +43,6 @@ ACTIONS: Final = ("", "create", "update")
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = (
-        "_capacity",
-        "_info_builder",
-        "_interest",
-        "_lifecycle",
-        "_machine",
-        "_metadata",
-        "_settings",
-        "_store",
-    )
-
     def __init__(
         self,
         lifecycle: StreamLifecycle,

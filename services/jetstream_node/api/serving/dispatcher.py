@@ -99,8 +99,6 @@ class Response(Struct, frozen=True, kw_only=True):
 class ApiDispatcher:
     """Dispatches the API requests of all accounts. An endpoint without a handler needs a cluster."""
 
-    __slots__ = ("_endpoints", "on_error")
-
     def __init__(
         self, endpoints: Iterable[ApiEndpoint], *, on_error: Callable[[Account, ApiError, int], None] = lambda *_: None
     ) -> None:

@@ -29,8 +29,6 @@ StreamLock: TypeAlias = AbstractAsyncContextManager[None]
 class StreamLocks:
     """FIFO locks for streams and their consumers."""
 
-    __slots__ = ("_latest",)
-
     def __init__(self) -> None:
         self._latest: dict[StreamKey, dict[str, trio.Event]] = {}
 
@@ -69,8 +67,6 @@ class LockScopes:
 
     A consumer that the server will name gets a scope of its own, which is no valid consumer name.
     """
-
-    __slots__ = ("_numbers",)
 
     def __init__(self) -> None:
         self._numbers = itertools.count()

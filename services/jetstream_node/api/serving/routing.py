@@ -56,8 +56,6 @@ class RequestRouter:
     The meta leader also gets the requests for unknown streams, and for those of accounts without JetStream.
     """
 
-    __slots__ = ("_caught_up", "_leaders", "_lease", "_nodes", "_reconciler", "_standalone", "_store")
-
     def __init__(
         self,
         store: WorkerClient,
