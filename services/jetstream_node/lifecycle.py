@@ -67,16 +67,12 @@ class RoleExit:
         self._scope = scope
         self._channel = channel
         self._log = log
-        self._code = 0
-
-    @property
-    def code(self) -> int:
+        self.code = 0
         """The process exit code."""
-        return self._code
 
     def restart(self) -> None:
         """Exit so that the supervisor starts the role again."""
-        self._code = os.EX_TEMPFAIL
+        self.code = os.EX_TEMPFAIL
         self._scope.cancel()
 
     def halt(self, text: str) -> None:
@@ -85,7 +81,7 @@ class RoleExit:
             self._channel.send(Failed(text=text))
         else:
             self._log.fatal(text)
-        self._code = 1
+        self.code = 1
         self._scope.cancel()
 
 
@@ -248,7 +244,7 @@ class JetStreamNode:
 
     def reload(self, options: JetStreamOptions) -> None:
         """Apply reloaded options, and open the streams of accounts that the reload has added."""
-        self._core.settings.reload(options)
+        self._core.settings.options = options
         self._core.reads.revoke_all()
         self._apply_limits()
         self._core.registry.add_missing(self._core.meta.machine.assignments.values())

@@ -136,7 +136,7 @@ class BackupTransfers:
         window_bytes: int,
         consumers: bool,
     ) -> str:
-        """Send the archive with flow control. Return an error description, or an empty string on success."""
+        """Send the archive with flow control, and an empty message as its end. Return the error, if any."""
         token, unacked, chunk_index = generate_token(NUID_CHARS), 0, 0
         subscriptions = [Subscription(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", BACKUP_TAG)]
         sender, acks = trio.open_memory_channel[Delivery](float("inf"))
@@ -157,21 +157,18 @@ class BackupTransfers:
                     del buffer[:chunk_bytes]
             if buffer:
                 self._publisher.publish(account, deliver, bytes(buffer))
-            self._send_eof(account, deliver, b"NATS/1.0 204\r\n\r\n" if chunk_index else b"")
+            self._publisher.publish(account, deliver, headers=b"NATS/1.0 204\r\n\r\n" if chunk_index else b"")
             return ""
         except trio.TooSlowError:
-            self._send_eof(account, deliver, b"NATS/1.0 408 No Flow Response\r\n\r\n")
+            self._publisher.publish(account, deliver, headers=b"NATS/1.0 408 No Flow Response\r\n\r\n")
             return "no flow response"
         except Exception as failure:
             error = as_api_error(failure, self._log, "a backup")
-            self._send_eof(account, deliver, f"NATS/1.0 500 {error}\r\n\r\n".encode())
+            self._publisher.publish(account, deliver, headers=f"NATS/1.0 500 {error}\r\n\r\n".encode())
             return str(error)
         finally:
             del self._active[token]
             self._store.unsubscribe(subscriptions)
-
-    def _send_eof(self, account: int, deliver: bytes, status: bytes) -> None:
-        self._publisher.publish(account, deliver, headers=status)
 
     async def _generate_archive(self, stream: Stream, state: StreamState, *, consumers: bool) -> AsyncIterator[bytes]:
         """Yield the compressed archive incrementally."""

@@ -44,13 +44,15 @@ class Membership:
         self._publisher = publisher
         self._interest = interest
         self._log = log
-        self._last_discovery_at = -math.inf
+        self.last_discovery_at = -math.inf
+        """The trio time at which the newest peer first announced itself."""
         self._changed = trio.Event()
         self._warned: set[str] = set()
         self._online_since_ns: dict[int, int] = {}
         self._started_ns = time.monotonic_ns()
         self._stalled_at: dict[int, float] = {}
-        self._conflict = ""
+        self.conflict = ""
+        """The error message while JetStream is suspended because another meta group holds data."""
         self.waiting_for = ""
         """Set while this node may still join another cluster's meta group. A first stream would prevent that."""
 
@@ -58,16 +60,6 @@ class Membership:
     def local(self) -> Announcement:
         """This node's announcement."""
         return self._roster.local
-
-    @property
-    def conflict(self) -> str:
-        """The error message while JetStream is suspended because another meta group holds data."""
-        return self._conflict
-
-    @property
-    def last_discovery_at(self) -> float:
-        """The trio time at which the newest peer first announced itself."""
-        return self._last_discovery_at
 
     def peers(self) -> dict[int, Announcement]:
         """Return the latest announcement of every other node, including offline ones."""
@@ -121,7 +113,7 @@ class Membership:
         if (previous := self._roster.observe(announcement, time.monotonic_ns())) != announcement:
             self._changed.set()
             if previous is None:
-                self._last_discovery_at = trio.current_time()
+                self.last_discovery_at = trio.current_time()
         is_twin = (announcement.node_id, announcement.home) == (self._leaders.local_id, self.local.home)
         if is_twin and announcement.incarnation != self.local.incarnation:
             self.warn_once(
@@ -212,9 +204,9 @@ class Membership:
             node for node in self.domain_nodes() if node.cluster == self.local.cluster and node.home != self.local.home
         ]
         conflict = bootstrap.describe_conflict([*self.online_nodes(), *rivals])
-        if conflict == self._conflict:
+        if conflict == self.conflict:
             return False
-        self._conflict = conflict
+        self.conflict = conflict
         if conflict:
             self._log.error(conflict)
         else:

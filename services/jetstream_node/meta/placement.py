@@ -33,22 +33,16 @@ class NodeLoads:
     """The load of each node."""
 
     def __init__(self) -> None:
-        self._by_node: defaultdict[int, NodeLoad] = defaultdict(NodeLoad)
+        self.by_node: defaultdict[int, NodeLoad] = defaultdict(NodeLoad)
 
     def record(self, config: StreamConfig, peers: Iterable[int], sign: int) -> None:
         """Add a stream to its `peers` if `sign` is 1, and subtract it if `sign` is -1."""
         for node_id in peers:
-            record_stream(self._by_node[node_id], config, sign)
-
-    def get(self, node_id: int) -> NodeLoad:
-        return self._by_node[node_id]
-
-    def set(self, node_id: int, load: NodeLoad) -> None:
-        self._by_node[node_id] = load
+            record_stream(self.by_node[node_id], config, sign)
 
     def total_with(self, other: NodeLoads, node_id: int) -> NodeLoad:
         """Return the sum of a node's load here and in `other`."""
-        one, two = self._by_node[node_id], other._by_node[node_id]
+        one, two = self.by_node[node_id], other.by_node[node_id]
         return NodeLoad(
             one.streams + two.streams,
             one.ha_assets + two.ha_assets,

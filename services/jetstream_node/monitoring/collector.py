@@ -9,7 +9,6 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.info import (
-    ClusterContext,
     build_meta_info,
     format_group_name,
     format_stream_group_name,
@@ -45,6 +44,8 @@ class StatsCollector:
         self._accounts = accounts
         self._store = store
         self._info_builder = info_builder
+        self.context = info_builder.context
+        """The cluster's names, or None on a standalone node."""
         self._leaders = leaders
         self._machine = machine
         self._reservations = jsz.ReplicaTotals()
@@ -52,14 +53,9 @@ class StatsCollector:
         self._reservations_accounts: list[Account] = []
         """The meta index and the enabled accounts for which `_reservations` was computed."""
 
-    @property
-    def context(self) -> ClusterContext | None:
-        """The cluster's names, or None on a standalone node."""
-        return self._info_builder.context
-
     async def groups(self) -> list[raftz.Group]:
         """Return the meta group and the replicated stream groups on this node."""
-        context = self._info_builder.context
+        context = self.context
         if context is None:
             return []
         names = {META: (context.system_account, raftz.META_NAME)}
@@ -164,7 +160,7 @@ class StatsCollector:
 
     async def meta(self) -> MetaClusterInfo | None:
         """Describe the meta group, or return None if this node is standalone or not a member yet."""
-        if (context := self._info_builder.context) is not None:
+        if (context := self.context) is not None:
             with suppress(ApiError):
                 status = await self._store.operate(GroupStatus(META))
                 return build_meta_info(context, status, nodes=self._machine.nodes, backlog=self._backlog())

@@ -47,16 +47,12 @@ class Claims:
         self._machine = machine
         self._log = log
         self._system = system
-        self._is_enabled = False
+        self.is_enabled = False
+        """Whether messages can be forwarded to leaders."""
         self._served: set[int] = set()
         self._suspended: set[int] = set()
         self._claims: dict[int, set[Subscription]] = {}
         self._silent: set[Subscription] = set()
-
-    @property
-    def is_enabled(self) -> bool:
-        """Whether messages can be forwarded to leaders."""
-        return self._is_enabled
 
     def offer(self, group: int) -> None:
         """Claim a group whose subscriptions are complete."""
@@ -71,7 +67,7 @@ class Claims:
 
     def update(self, group: int) -> None:
         """Bring the claims of a group in line with its assignment."""
-        is_wanted = self._is_enabled and group in self._served and group not in self._suspended
+        is_wanted = self.is_enabled and group in self._served and group not in self._suspended
         before, after = self._claims.pop(group, set()), self._list_claims(group) if is_wanted else []
         if ended := before.difference(after):
             self._worker.unsubscribe(list(ended))
@@ -109,7 +105,7 @@ class Claims:
 
     def on_deleted(self, group: int) -> None:
         """Stop this node's router from waiting for the leader of a deleted stream."""
-        if self._is_enabled:
+        if self.is_enabled:
             self._worker.end_claims(self._key(group))
 
     def suspend_nowait(self, group: int, watch: int = 0) -> None:
@@ -140,7 +136,7 @@ class Claims:
 
     async def wait_forwarded(self) -> None:
         """Wait until this node's router has passed on the messages that waited for other leaders."""
-        if self._is_enabled:
+        if self.is_enabled:
             with trio.move_on_after(CONFIRM_TIMEOUT_S):
                 await self._interest.wait_confirmed(self._worker.await_forwarding)
 
@@ -157,7 +153,7 @@ class Claims:
         silent = {
             Subscription(self._system, silent_node(peer.node_id), CLAIM_TAG)
             for peer in peers
-            if self._is_enabled and not peer.is_leaving and not self._nodes.is_online(peer.node_id)
+            if self.is_enabled and not peer.is_leaving and not self._nodes.is_online(peer.node_id)
         }
         if silent != self._silent:
             self._worker.unsubscribe(list(self._silent - silent))
@@ -165,13 +161,13 @@ class Claims:
             self._silent = silent
 
     def _check_enabled(self) -> None:
-        if self._may_claim() == self._is_enabled:
+        if self._may_claim() == self.is_enabled:
             return
-        self._is_enabled = not self._is_enabled
+        self.is_enabled = not self.is_enabled
         self._worker.set_meta_key(self._key(META))
         for group in self._served:
             self.update(group)
-        for group in () if self._is_enabled else (META, *self._machine.by_group):
+        for group in () if self.is_enabled else (META, *self._machine.by_group):
             self._worker.end_claims(self._key(group))
 
     def _may_claim(self) -> bool:

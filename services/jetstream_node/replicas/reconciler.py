@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Collection
 from contextlib import suppress
 from http import HTTPStatus
@@ -86,7 +87,7 @@ class Reconciler:
         self._is_stopping = False
         self._is_suspended = False
         self._yielded: frozenset[int] = frozenset()
-        self._replicas: dict[int, ReplicaState] = {}
+        self._replicas: defaultdict[int, ReplicaState] = defaultdict(ReplicaState)
         self._reconciling: set[int] = set()
         self._unverified: set[int] = set()
         self._signals = GroupSignals()
@@ -109,7 +110,7 @@ class Reconciler:
         for group in on_disk:
             assignment = self._machine.by_group.get(group)
             if assignment is None or self._leaders.local_id not in assignment.hosts:
-                self._get_replica(group).on_disk = True
+                self._replicas[group].on_disk = True
                 if is_unverified:
                     self._unverified.add(group)
         async with trio.open_nursery() as nursery:
@@ -125,11 +126,11 @@ class Reconciler:
         if assignment is None:
             return
         if change.is_creation:
-            replica = self._get_replica(assignment.group)
+            replica = self._replicas[assignment.group]
             replica.version = assignment.version
             replica.is_new = self.is_running and not (replica.on_disk or assignment.restorer)
         if change.before is not None and self._leaders.local_id in change.before.hosts:
-            self._get_replica(assignment.group).on_disk = True
+            self._replicas[assignment.group].on_disk = True
             if assignment.hosts != change.before.hosts:
                 self._store.operate_nowait(Assign(assignment.group, assignment.hosts))
         if len({side is None or allows_stale_reads(side.config) for side in (change.before, change.after)}) > 1:
@@ -142,7 +143,7 @@ class Reconciler:
 
     def on_role_change(self, group: int, role: RoleName) -> None:
         """Record this node's new Raft role in a stream's group."""
-        replica = self._get_replica(group)
+        replica = self._replicas[group]
         replica.is_leader = role == "leader"
         if replica.is_leader:
             replica.requested_move = 0  # the previous leader may not have finished the move
@@ -152,7 +153,7 @@ class Reconciler:
 
     def on_readable_change(self, group: int, is_readable: bool) -> None:
         """Record whether the local replica is fit to answer direct gets."""
-        self._get_replica(group).is_readable = is_readable
+        self._replicas[group].is_readable = is_readable
         self._schedule(group)
 
     def stop_follower_reads(self) -> None:
@@ -173,7 +174,7 @@ class Reconciler:
 
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Record that a group led by this node has completed a membership change."""
-        self._get_replica(group).completed_move = change_index
+        self._replicas[group].completed_move = change_index
         self._schedule(group)
 
     def retry_all(self) -> None:
@@ -245,7 +246,7 @@ class Reconciler:
         assignment = self._machine.by_group.get(group)
         if assignment is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
-        replica = self._get_replica(group)
+        replica = self._replicas[group]
 
         def is_serving() -> bool:
             return replica.is_serving and replica.version >= assignment.version
@@ -280,12 +281,6 @@ class Reconciler:
         registered = self._registry.by_group.get(group)
         return registered is not None and registered[0].limits is None
 
-    def _get_replica(self, group: int) -> ReplicaState:
-        replica = self._replicas.get(group)
-        if replica is None:
-            replica = self._replicas[group] = ReplicaState()
-        return replica
-
     def _update_direct_gets(self, group: int, replica: ReplicaState) -> None:
         assignment = self._machine.by_group.get(group)
         is_hosted = assignment is not None and self._leaders.local_id in assignment.hosts and not assignment.restorer
@@ -306,7 +301,7 @@ class Reconciler:
             self._direct_gets.retire(group, self._nursery, is_leaving=is_leaving)
 
     def _schedule(self, group: int) -> None:
-        replica = self._get_replica(group)
+        replica = self._replicas[group]
         self._update_direct_gets(group, replica)
         if self._nursery is None or group in self._reconciling:
             return

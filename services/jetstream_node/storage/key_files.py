@@ -126,14 +126,10 @@ class KeyRotation:
         self._log = log
         self._is_announced = False
         self._problem = ""
-        self._files = KeptFiles(directory)
+        self.files = KeptFiles(directory)
         for name in FILES:
             if (text := read_copy(directory, name).text) is not None:
-                self._files.keep(name, text)
-
-    def restore(self, report: Callable[[str], None]) -> None:
-        """Write the key files again that another program has changed. May raise OSError."""
-        self._files.restore(report)
+                self.files.keep(name, text)
 
     def on_format(self, version: int) -> None:
         """Start to authenticate files if the stored format allows it. After a failure, the next call tries again."""
@@ -172,7 +168,7 @@ class KeyRotation:
     def _replace(self, keys: tuple[FileKey, ...]) -> None:
         contents = wrap_keys(keys, self._master_key, random_bytes=self._random_bytes)
         for name in FILES:
-            self._files.write(name, contents)
+            self.files.write(name, contents)
         self._keys.keys = keys
         self._store.operate_nowait(SetKeys(self._keys.for_engine()))
 

@@ -75,7 +75,7 @@ class NodeFile:
     def __init__(
         self, directory: str, *, name: str, clustered: bool, keys: FileKeys, warn: Callable[[str], None]
     ) -> None:
-        self._files = KeptFiles(directory)
+        self.files = KeptFiles(directory)
         copies = [read_copy(directory, file) for file in FILES]
         first, second = (None if copy.text is None else parse_node_file(copy.text) for copy in copies)
         stored = _choose(first, second)
@@ -112,7 +112,7 @@ class NodeFile:
         else:
             for file, copy in zip(FILES, copies, strict=True):
                 if copy.text is not None:
-                    self._files.keep(file, copy.text)
+                    self.files.keep(file, copy.text)
 
     def save(self, vote: BootstrapVote) -> None:
         """Write the file durably with this vote. After an OSError, the node still has its earlier vote."""
@@ -140,11 +140,7 @@ class NodeFile:
             is_unverified=self.is_unverified,
         )
         for file in files:
-            self._files.write(file, msgspec.json.encode(stored).decode())
-
-    def restore(self, report: Callable[[str], None]) -> None:
-        """Write the copies again that another program has changed. May raise OSError."""
-        self._files.restore(report)
+            self.files.write(file, msgspec.json.encode(stored).decode())
 
     def make_standalone(self, meta_id: int) -> None:
         """Give a former cluster member its own meta group ID, so that it can never override its old cluster's state."""

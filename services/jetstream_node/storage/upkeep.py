@@ -41,7 +41,7 @@ class FileUpkeep:
     def check(self) -> None:
         """Write the files that are missing or changed."""
         try:
-            for owner in (self._rotation, self._node_file, self._meta):
+            for owner in (self._rotation.files, self._node_file.files, self._meta):
                 owner.restore(self._log.error)
             if not self._node_file.is_complete and self._has_required_files():
                 self._node_file.complete()

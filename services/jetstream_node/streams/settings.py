@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.cluster.advertised import configured_cluster
-from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 
 
@@ -15,7 +14,8 @@ class NodeSettings:
     def __init__(self, options: Options, *, name: str, directory: str, memory_bytes: int, file_bytes: int) -> None:
         assert options.jetstream is not None, "this role requires JetStream to be enabled"
         cluster = configured_cluster(options)
-        self._options = options.jetstream
+        self.options = options.jetstream
+        """The `jetstream` block as of the last reload. The final attributes keep their values until a restart."""
         self._default_memory_bytes = memory_bytes
         self._default_file_bytes = file_bytes
         self.auto_finalize: Final = options.fleet.auto_finalize
@@ -29,21 +29,12 @@ class NodeSettings:
         self.standalone: Final = cluster is None
         self.max_payload: Final = options.max_payload_bytes
 
-    def reload(self, options: JetStreamOptions) -> None:
-        """Replace the options. The final attributes keep their values until a restart."""
-        self._options = options
-
-    @property
-    def options(self) -> JetStreamOptions:
-        """The `jetstream` block as of the last reload."""
-        return self._options
-
     @property
     def memory_bytes(self) -> int:
         """The limit for all memory streams on this node."""
-        return self._options.max_memory_bytes if self._options.max_memory_bytes >= 0 else self._default_memory_bytes
+        return self.options.max_memory_bytes if self.options.max_memory_bytes >= 0 else self._default_memory_bytes
 
     @property
     def file_bytes(self) -> int:
         """The limit for all file streams on this node."""
-        return self._options.max_file_bytes if self._options.max_file_bytes >= 0 else self._default_file_bytes
+        return self.options.max_file_bytes if self.options.max_file_bytes >= 0 else self._default_file_bytes

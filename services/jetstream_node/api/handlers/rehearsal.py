@@ -63,7 +63,7 @@ class Rehearsal:
         """Add the other accounts: the `totals` of their streams, and what their plans have taken."""
         self._registry.totals = copy.deepcopy(totals)
         for node_id, share in self._shares.items():
-            self._selector.pending.set(node_id, replace(share.load))
+            self._selector.pending.by_node[node_id] = replace(share.load)
             reserved = self._registry.totals.tiers[1].reserved  # only a standalone node consults these
             reserved["memory"] += share.load.memory_bytes
             reserved["file"] += share.load.file_bytes
@@ -128,7 +128,7 @@ class Rehearsal:
         """
         shares = {}
         for node_id, share in self._shares.items():
-            load = self._selector.pending.get(node_id)
+            load = self._selector.pending.by_node[node_id]
             shares[node_id] = replace(share, load=load.at_least(at_least[node_id].load) if at_least else replace(load))
         return shares
 
