@@ -10,7 +10,6 @@ from typing import Final
 
 import msgspec
 import trio
-from msgspec.structs import replace
 
 from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
@@ -253,8 +252,8 @@ class JetStreamNode:
     def _apply_limits(self) -> None:
         core = self._core
         memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
-        core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
-        core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
+        core.nodes.update_local(memory_bytes=memory_bytes, file_bytes=file_bytes)
+        core.nodes.update_local(max_ha_assets=core.settings.options.limits.max_ha_assets)
         core.store.operate_nowait(limit_storage(None, memory_bytes, file_bytes))
         budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
         streams_bytes = None if is_configured else budget.streams
@@ -269,7 +268,7 @@ class JetStreamNode:
         core = self._core
         if len(core.nodes.online_nodes()) == 1:
             return
-        core.nodes.update_local(replace(core.nodes.local, is_stopping=True))
+        core.nodes.update_local(is_stopping=True)
         core.nodes.broadcast()
         core.reconciler.stop_follower_reads()
         replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]

@@ -71,9 +71,9 @@ class Membership:
         working = (node.node_id for node in self.online_nodes() if not node.is_stalled)
         return {node_id for node_id in working if self._stalled_at.get(node_id, -math.inf) < since}
 
-    def update_local(self, local: Announcement) -> None:
-        """Set the content of this node's next announcement."""
-        self._roster.local = local
+    def update_local(self, **changes: object) -> None:
+        """Change fields of this node's next announcement."""
+        self._roster.local = replace(self.local, **changes)
 
     def broadcast(self) -> None:
         """Send this node's announcement."""

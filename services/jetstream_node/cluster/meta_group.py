@@ -133,8 +133,7 @@ class MetaGroup:
 
     def _refresh(self) -> None:
         """Update this node's announcement from its current state."""
-        local = replace(
-            self._nodes.local,
+        self._nodes.update_local(
             voted_for=self._file.vote.voted_for,
             is_member=self._is_member,
             leader=self._leaders.leader_of(META),
@@ -150,7 +149,6 @@ class MetaGroup:
             lacks_gateways=self._nodes.local.has_gateway
             and not all(node.has_gateway for node in self._nodes.online_nodes()),
         )
-        self._nodes.update_local(local)
 
     def _save(self, vote: BootstrapVote) -> bool:
         """Write `node.json` and return whether that worked. A new error is logged."""
@@ -236,15 +234,12 @@ class MetaGroup:
         file.guest_of = "" if cluster == self._nodes.local.cluster else cluster
         # Tell the followers now, before they elect a leader that could create a stream.
         self._nodes.update_local(
-            replace(
-                self._nodes.local,
-                guest_of=file.guest_of,
-                meta_id=bootstrap.UNKNOWN,
-                is_member=False,
-                leader=0,
-                voted_for=0,
-                members={},
-            )
+            guest_of=file.guest_of,
+            meta_id=bootstrap.UNKNOWN,
+            is_member=False,
+            leader=0,
+            voted_for=0,
+            members={},
         )
         self._nodes.broadcast()
         self._set_alone(False)

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 import trio
-from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
@@ -81,7 +80,7 @@ class DiskStallWatch:
             self._retry_at.clear()
 
     def _announce(self, *, is_stalled: bool) -> None:
-        self._nodes.update_local(replace(self._nodes.local, is_stalled=is_stalled))
+        self._nodes.update_local(is_stalled=is_stalled)
         self._nodes.announce()
 
     def _yield_groups(self, groups: frozenset[int]) -> None:
