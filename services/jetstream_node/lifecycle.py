@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -204,7 +203,7 @@ class JetStreamNode:
                         file.save(file.vote)
                     except OSError as error:
                         core.resources.log.warn(f"JetStream will verify its streams again at the next start: {error}")
-        await core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+        await core.reconciler.wait_unreplicated_streams()
         self._log_store()
         self._check_format(nursery)
 

@@ -50,11 +50,6 @@ class StoredSizes:
         return size > 0 and self._by_node[node_id, stream.config.storage] + size > capacity
 
 
-def find_client_cluster(reply: bytes, clusters: Iterable[str], *, local: str) -> str:
-    """Return the one of `clusters` from which a request crossed a gateway, otherwise `local`."""
-    return next((name for name in clusters if reply.startswith(_PREFIX.encode() + reply_hash(name))), local)
-
-
 class PeerSelector:
     """Chooses the nodes that host a stream."""
 
@@ -110,7 +105,9 @@ class PeerSelector:
             raise ApiError(ErrorCode.UNAVAILABLE)
 
     def _find_client_cluster(self, reply: bytes) -> str:
-        return find_client_cluster(reply, self._list_clusters(), local=self._nodes.local.cluster)
+        """Return the cluster from which a request crossed a gateway, otherwise this node's."""
+        crossed = (name for name in self._list_clusters() if reply.startswith(_PREFIX.encode() + reply_hash(name)))
+        return next(crossed, self._nodes.local.cluster)
 
     def _list_allowed_clusters(self, config: StreamConfig, *, first: str) -> list[str]:
         return [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=first)

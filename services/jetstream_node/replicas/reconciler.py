@@ -214,18 +214,12 @@ class Reconciler:
         should_serve = replica.is_leader and not assignment.restorer and not self._is_disabled(assignment.group)
         return "it is not served yet" if should_serve and not replica.is_serving else ""
 
-    async def wait_unreplicated_streams(self, *, timeout_s: float) -> None:
+    async def wait_unreplicated_streams(self) -> None:
         """Wait until each stream hosted only on this node is serving or has failed to open."""
-        assignments = [
-            assignment
-            for assignment in self._machine.by_group.values()
-            if assignment.hosts == (self._leaders.local_id,)
-        ]
-        with trio.move_on_after(timeout_s):
-            for assignment in assignments:
-                if not assignment.restorer:
-                    with suppress(ApiError):
-                        await self.wait_serving(assignment.group, timeout_s=timeout_s)
+        for assignment in list(self._machine.by_group.values()):
+            if assignment.hosts == (self._leaders.local_id,) and not assignment.restorer:
+                with suppress(ApiError):
+                    await self.wait_serving(assignment.group, timeout_s=math.inf)
 
     async def wait_reconciled(self, group: int, *, timeout_s: float) -> None:
         """Wait until a stream has no pending steps."""

@@ -171,6 +171,7 @@ class PeerRpc:
         return not set(self._online_peers()) <= {each.sender for each in decode_responses(responses)}
 
     def _envelope(self) -> RpcRequest:
+        """Each attempt needs a new one, because a joining node may learn its meta group ID between retries."""
         return RpcRequest(meta_index=self._meta.machine.applied, sender=self._file.node_id, meta_id=self._file.meta_id)
 
     async def _request(
@@ -185,8 +186,7 @@ class PeerRpc:
         system, subjects = self._publisher.system, self._publisher.subjects
         if system is None or count <= 0:
             return []
-        # A joining node may learn its meta group ID between retries.
-        body = encode_struct(replace(request, meta_id=self._file.meta_id)) + b"\n" + data
+        body = encode_struct(request) + b"\n" + data
         return await self._requester.request(
             system,
             subjects.rpc,

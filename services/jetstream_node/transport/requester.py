@@ -51,7 +51,6 @@ class Requester:
         subject: str,
         body: bytes = b"",
         *,
-        headers: bytes = b"",
         count: int = 1,
         timeout_s: float,
         expect_more: Callable[[Sequence[bytes]], bool] = lambda responses: True,
@@ -63,7 +62,7 @@ class Requester:
         """
         responses: list[bytes] = []
         deadline = trio.current_time() + timeout_s
-        with self._send(account, subject, headers, body, inbox_prefix) as replies:
+        with self._send(account, subject, b"", body, inbox_prefix) as replies:
             while True:
                 with trio.move_on_at(min(deadline, trio.current_time() + LIVENESS_CHECK_S)):
                     while len(responses) < count:

@@ -117,17 +117,6 @@ class ApiDispatcher:
                 return (endpoint, args) if endpoint.accepts(args) else None
         return None
 
-    async def dispatch(
-        self, account: Account, tokens: list[str], *, headers: bytes, body: bytes, now_ns: int, reply: bytes = b""
-    ) -> Response | None:
-        """Match and execute a request. Return the response, or None if no response should be sent."""
-        matched = self.find(tokens)
-        if matched is None:
-            return None
-        endpoint, args = matched
-        request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers, reply=reply)
-        return await self.execute(endpoint, request)
-
     async def execute(self, endpoint: ApiEndpoint, request: Request) -> Response | None:
         """Execute a request with a handler of any form. Return None if no response should be sent."""
         account = request.account

@@ -14,6 +14,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
 from services.jetstream_node.lifecycle import JetStreamNode, RoleExit
 from services.jetstream_node.resources import open_resources
@@ -49,7 +50,10 @@ class ApiHarness:
 
     async def request(self, call: str, **params: Any) -> dict[str, Any]:
         body = json.dumps(params).encode() if params else b""
-        response = await self.dispatcher.dispatch(self.account, call.split("."), headers=b"", body=body, now_ns=1)
+        endpoint, args = self.dispatcher.find(call.split("."))
+        response = await self.dispatcher.execute(
+            endpoint, Request(account=self.account, args=args, body=body, now_ns=1)
+        )
         assert response is not None
         decoded: dict[str, Any] = json.loads(response.body)
         return decoded
@@ -173,8 +177,7 @@ async def test_unfinished_restore_leaves_no_stream(tmp_path: Path) -> None:
 @pytest.mark.parametrize("call", ["FOO", "STREAM.CREATE", "STREAM.CREATE.a.b", "CONSUMER.CREATE", "META.X"])
 async def test_unknown_request_gets_no_response(call: str, tmp_path: Path) -> None:
     async with open_api(tmp_path, limits=ALLOWED) as api:
-        response = await api.dispatcher.dispatch(api.account, call.split("."), headers=b"", body=b"", now_ns=1)
-        assert response is None
+        assert api.dispatcher.find(call.split(".")) is None
 
 
 def test_api_filters_do_not_overlap() -> None:
