@@ -31,7 +31,7 @@ from services.shared.engine.events import (
     PeerInfoReceived,
     SlowConsumer,
 )
-from services.shared.engine.messages import REQUEST_TAG, Message, Subscription
+from services.shared.engine.messages import REQUEST_TAG, Subscription
 from services.shared.files.atomic_write import CorruptFileError
 from services.shared.process.control import (
     AccountLookupDone,
@@ -79,7 +79,7 @@ class JetStreamService:
         self._core = core = build_core(resources, options, plan.identity, accounts)
         self._account_warnings = AccountWarnings(log, core.settings)
         self._account_warnings.check(options.accounts)
-        log.on_internal_error = self._count_internal_error
+        log.on_internal_error = partial(core.publisher.broadcast, INTERNAL_ERRORS, JETSTREAM_ROLE.encode())
         self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
         self._backup_access = api.backup_access
@@ -130,13 +130,8 @@ class JetStreamService:
         self._core.resources.engine.stop()
         return self._exit.code
 
-    def _count_internal_error(self) -> None:
-        if (system := self._core.publisher.system) is not None:
-            self._core.resources.engine.publish([Message(system, INTERNAL_ERRORS.encode(), JETSTREAM_ROLE.encode())])
-
     def _count_long_step(self, count: StepCount) -> None:
-        if (system := self._core.publisher.system) is not None:
-            self._core.resources.engine.publish([Message(system, LONG_STEPS.encode(), count.encode(JETSTREAM_ROLE))])
+        self._core.publisher.broadcast(LONG_STEPS, count.encode(JETSTREAM_ROLE))
 
     # Startup.
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
+from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -36,6 +37,11 @@ class WorkLimit:
         if self._steps_left < 0:
             text = "filter subjects are too complex to compare; use fewer different arrangements of wildcards"
             raise ApiError(ErrorCode.BAD_REQUEST, text)
+
+
+def get_filters(config: ConsumerConfig) -> list[str]:
+    """Return the consumer's filter subjects. An empty list matches every message."""
+    return [config.filter_subject] if config.filter_subject else config.filter_subjects
 
 
 def has_redundant_filter(filters: Sequence[str]) -> bool:

@@ -6,7 +6,15 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from services.jetstream_node.consumers.filters import END, GROUP_STEPS, Group, WorkLimit, split_by_token, tokenize
+from services.jetstream_node.consumers.filters import (
+    END,
+    GROUP_STEPS,
+    Group,
+    WorkLimit,
+    get_filters,
+    split_by_token,
+    tokenize,
+)
 from services.jetstream_node.schema.config import ConsumerConfig, ReplicaRule, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -186,4 +194,4 @@ def _is_counted(config: ConsumerConfig | None) -> bool:
 def _claimed_filters(config: ConsumerConfig) -> list[str]:
     if not _is_counted(config):
         return []
-    return [config.filter_subject] if config.filter_subject else config.filter_subjects or [">"]
+    return get_filters(config) or [">"]

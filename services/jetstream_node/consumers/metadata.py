@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from services.jetstream_node.consumers.filters import get_filters
 from services.jetstream_node.schema.config import NAME_CHARS_MAX, ConsumerConfig, StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -86,9 +87,5 @@ def check_order_update(old: ConsumerConfig, new: ConsumerConfig) -> None:
     key = old.metadata.get(ORDER_KEY)
     if new.metadata.get(ORDER_KEY) != key:
         raise invalid_setting(f"{ORDER_KEY} cannot be added, changed or removed; create another consumer")
-    if key is not None and _list_filters(old) != _list_filters(new):
+    if key is not None and get_filters(old) != get_filters(new):
         raise invalid_setting(f"the filters of a consumer with {ORDER_KEY} cannot be changed; create another consumer")
-
-
-def _list_filters(config: ConsumerConfig) -> list[str]:
-    return [config.filter_subject] if config.filter_subject else list(config.filter_subjects)

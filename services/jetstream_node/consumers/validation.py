@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
-from services.jetstream_node.consumers.filters import has_redundant_filter
+from services.jetstream_node.consumers.filters import get_filters, has_redundant_filter
 from services.jetstream_node.consumers.metadata import check_order_key, check_order_update, parse_target
 from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
@@ -44,11 +44,6 @@ _POLICIES: Final = {
 }
 _ANY_STREAM: Final = StreamConfig(num_replicas=REPLICAS_MAX)
 _NO_LIMITS: Final = JetStreamLimits()
-
-
-def get_filters(config: ConsumerConfig) -> list[str]:
-    """Return the consumer's filter subjects. An empty list matches every message."""
-    return [config.filter_subject] if config.filter_subject else config.filter_subjects
 
 
 def normalize_config(

@@ -54,11 +54,10 @@ class StreamLister:
         """Return the list, or the one stream, that `options` asks for."""
         if not options.stream:
             return await self._list(options)
-        for account in self._registry.accounts.values():
-            if account.name == options.account and (stream := account.streams.get(options.stream)):
-                with suppress(ApiError):  # deleted concurrently, or not open yet
-                    return await self._describe(stream, options)
-                break
+        account = self._registry.find_account(options.account)
+        if account is not None and (stream := account.streams.get(options.stream)):
+            with suppress(ApiError):  # deleted concurrently, or not open yet
+                return await self._describe(stream, options)
         return Streamz()
 
     async def _list(self, options: StreamzOptions) -> Streamz:

@@ -17,6 +17,7 @@ from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.decoding import decode_stream_config
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
+from services.jetstream_node.storage.kept_files import read_copy
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import FILE as NODE_FILE
@@ -26,7 +27,7 @@ from services.shared.engine import queries
 from services.shared.engine.native import OfflineStore
 from services.shared.engine.operations import ArchiveChunk
 from services.shared.engine.queries import StreamState
-from services.shared.files.atomic_write import CorruptFileError, read_checksummed
+from services.shared.files.atomic_write import CorruptFileError
 from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
 
 T = TypeVar("T")
@@ -71,9 +72,12 @@ class StoreReader:
     def _read_keys(self, settings: JetStreamOptions) -> FileKeys:
         keys, rejected = FileKeys(), {}
         for name in KEY_FILES:
+            copy = read_copy(self._directory, name)
+            if copy.damage:
+                self._findings.append(copy.damage)
             try:
-                if stored := self._read(name):
-                    unwrapped, _ = unwrap_keys(stored, settings)
+                if copy.text:
+                    unwrapped, _ = unwrap_keys(copy.text, settings)
                     keys.keys = keys.keys or unwrapped
             except DecryptionError as error:
                 rejected[name] = error
@@ -81,13 +85,6 @@ class StoreReader:
             raise next(iter(rejected.values()))
         self._findings += [f"{name} failed authentication" for name in rejected]
         return keys
-
-    def _read(self, name: str) -> str | None:
-        try:
-            return read_checksummed(os.path.join(self._directory, name))
-        except CorruptFileError as error:
-            self._findings.append(str(error))
-            return None
 
     def take_findings(self) -> list[str]:
         """Return the corruption found since the last call."""

@@ -22,7 +22,7 @@ def check_guarantees(config: StreamConfig) -> None:
         raise invalid_stream(f'metadata "{READS_KEY}" must be "local" or "linearizable"')
     if metadata.get(READS_KEY) == "local" and not allows_stale_reads(config):
         raise invalid_stream(f'metadata "{READS_KEY}" cannot be "local" while "{STALE_READS_KEY}" is "deny"')
-    if _parse_interval_ns(metadata.get(SYNC_INTERVAL_KEY, "0")) < 0:
+    if parse_interval_ns(metadata.get(SYNC_INTERVAL_KEY, "0")) < 0:
         raise invalid_stream(f'metadata "{SYNC_INTERVAL_KEY}" must be a duration such as "100ms", or "0" for none')
 
 
@@ -37,11 +37,11 @@ def refuse_new_sync_interval(config: StreamConfig, *, old: StreamConfig | None) 
 
 def _has_sync_interval(config: StreamConfig) -> bool:
     if (chosen := config.metadata.get(SYNC_INTERVAL_KEY)) is not None:
-        return _parse_interval_ns(chosen) > 0
+        return parse_interval_ns(chosen) > 0
     return config.persist_mode == "async"
 
 
-def _parse_interval_ns(text: str) -> int:
+def parse_interval_ns(text: str) -> int:
     """Return a negative number for an invalid interval."""
     try:
         return parse_duration_ns(text)

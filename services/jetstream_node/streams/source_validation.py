@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -45,7 +45,7 @@ def check_sources(config: StreamConfig) -> None:
         _check_deliver_prefix(prefix, config.subjects if index in conflicts else ())
     for source in list_sources(config):
         _check_api_prefix(source.external.api)
-    _check_cycle(config, lambda name: None)
+    check_no_cycle(config, {})
 
 
 def check_origins(config: StreamConfig, streams: Mapping[str, Stream]) -> None:
@@ -70,7 +70,8 @@ def _check_against_streams(config: StreamConfig, streams: Mapping[str, Stream]) 
 
 def check_no_cycle(config: StreamConfig, streams: Mapping[str, Stream]) -> None:
     """Raise ApiError if the stream would close a cycle of sources with the account's other `streams`."""
-    _check_cycle(config, lambda name: streams[name].config if name in streams else None)
+    if has_cycle(config, lambda name: streams[name].config if name in streams else None):
+        raise invalid_stream("detected cycle")
 
 
 def resolve_origins(config: StreamConfig, streams: Mapping[str, Stream], *, pedantic: bool) -> StreamConfig:
@@ -189,8 +190,3 @@ def _check_api_prefix(prefix: str) -> None:
         raise ApiError(
             ErrorCode.EXTERNAL_API_OVERLAP, f"stream external api prefix {prefix} must not overlap with {prefix}"
         )
-
-
-def _check_cycle(config: StreamConfig, find_config: Callable[[str], StreamConfig | None]) -> None:
-    if has_cycle(config, find_config):
-        raise invalid_stream("detected cycle")

@@ -142,9 +142,7 @@ class ClusterHandlers:
 
     def _in_named_account(self, request: Request) -> Request:
         """Convert a request whose subject names an account and a stream into that account's own request."""
-        account = next(
-            (account for account in self._registry.accounts.values() if account.name == request.args[0]), None
-        )
+        account = self._registry.find_account(request.args[0])
         if account is None:
             raise ApiError(ErrorCode.ACCOUNT_NOT_FOUND)
         return replace(request, account=account, args=request.args[1:])

@@ -8,23 +8,14 @@ from services.jetstream_node.consumers.metadata import check_order_key, check_ta
 from services.jetstream_node.meta.formats import check_consumer_format, require_format
 from services.jetstream_node.schema.config import ConsumerConfig
 from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.guarantees import parse_interval_ns
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.wire.jetstream_values import CONSUMER_KEYS, DELAY_KEY, TARGET_KEY, describe_new_unknown_key
 from services.shared.wire.stored_formats import DEAD_LETTERS_FORMAT
 
 TARGET_WAIT_S: Final = 2.0
 """How long to wait for an unknown target. Another node may have just confirmed its creation."""
-
-
-def _check_max_delay(text: str) -> None:
-    try:
-        is_valid = parse_duration_ns(text) > 0
-    except DurationError:
-        is_valid = False
-    if not is_valid:
-        raise invalid_setting(f'{DELAY_KEY} must be a positive duration such as "90s" or "24h"')
 
 
 class MetadataCheck:
@@ -42,7 +33,8 @@ class MetadataCheck:
             kept = existing.config.metadata if existing else ()
             if problem := describe_new_unknown_key(config.metadata, known=CONSUMER_KEYS, existing=kept):
                 raise invalid_setting(problem)
-            _check_max_delay(config.metadata.get(DELAY_KEY, "1s"))
+            if parse_interval_ns(config.metadata.get(DELAY_KEY, "1s")) <= 0:
+                raise invalid_setting(f'{DELAY_KEY} must be a positive duration such as "90s" or "24h"')
         check_order_key(config)
         check_consumer_format(self._meta.machine, config)
         name = parse_target(config, origin=stream.name)

@@ -88,20 +88,12 @@ class ApiServer:
         """Subscribe to the API subjects in these accounts and unsubscribe in all others."""
         before, self._subscribed = self._subscribed, set(accounts)
         subjects = [prefix + pattern for prefix in self._prefixes for pattern in list_api_filters()]
-        worker.subscribe(
-            [
-                Subscription(account_id, subject, REQUEST_TAG)
-                for account_id in self._subscribed - before
-                for subject in subjects
-            ]
-        )
-        worker.unsubscribe(
-            [
-                Subscription(account_id, subject, REQUEST_TAG)
-                for account_id in before - self._subscribed
-                for subject in subjects
-            ]
-        )
+
+        def list_subscriptions(numbers: set[int]) -> list[Subscription]:
+            return [Subscription(number, subject, REQUEST_TAG) for number in numbers for subject in subjects]
+
+        worker.subscribe(list_subscriptions(self._subscribed - before))
+        worker.unsubscribe(list_subscriptions(before - self._subscribed))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run request handlers until cancelled."""
