@@ -138,7 +138,7 @@ class BackupHandlers:
     ) -> bytes:
         """Create a stream from an uploaded backup and return the response to the final chunk."""
         try:
-            async with self._assigner.lock:
+            async with self._assigner.lock.hold():
                 # Streams and limits may have changed during the upload.
                 config = self._validate(account, config)
                 stream = await self._assigner.create(
@@ -148,7 +148,7 @@ class BackupHandlers:
                 await self._load_backup(account, stream, spool, state=state, now=now)
                 await self._assigner.finish_restore(account, stream)
             except ApiError:
-                async with self._assigner.lock:
+                async with self._assigner.lock.hold():
                     if account.streams.get(stream.name) is stream:
                         await self._assigner.delete(account, stream)
                 raise

@@ -83,7 +83,7 @@ class ClusterHandlers:
 
     async def evacuate_peer(self, request: Request) -> Success:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.evacuate_peer(request.account, stream, node_id, now=request.now)
         await self._mover.wait_until_reported(stream)
@@ -91,7 +91,7 @@ class ClusterHandlers:
 
     async def remove_peer(self, request: Request) -> Success:
         """Like `evacuate_peer`, but a stream without a quorum resumes without the peer if that is down."""
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.remove_peer(request.account, stream, node_id, now=request.now)
         await self._mover.wait_until_reported(stream)
@@ -112,7 +112,7 @@ class ClusterHandlers:
 
     async def cancel_move(self, request: Request) -> StreamInfo:
         """Restore the placement that a stream had before its current move."""
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             stream = request.stream()
             await self._mover.cancel(request.account, stream, now=request.now)
         return await self._assigner.fetch_changed_info(stream, now=request.now)
@@ -120,7 +120,7 @@ class ClusterHandlers:
     async def move_account_stream(self, request: Request) -> StreamInfo:
         """Move any account's stream off a server, or off its first peer if the request names none."""
         params = decode_optional(request.body, bodies.MoveStream, strict=self._settings.options.strict)
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             request = self._in_named_account(request)
             stream = request.stream()
             node_id = self._find_source(params) if params.server else stream.assignment.peers[0]
@@ -161,7 +161,7 @@ class ClusterHandlers:
 
     async def remove_server(self, request: Request) -> Success:
         """Remove a node from the meta group and reassign its streams where possible."""
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             node_id = self._parse_server(request)
             last_seen = self._nodes.peers().get(node_id, self._nodes.local)
             advisory = server_removed(
@@ -190,7 +190,7 @@ class ClusterHandlers:
 
     async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
-        async with self._assigner.lock:
+        async with self._assigner.lock.hold():
             for account, stream in list(self._registry.by_group.values()):
                 if account.name == request.args[0]:
                     await self._assigner.delete(account, stream)

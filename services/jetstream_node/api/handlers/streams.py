@@ -105,7 +105,7 @@ class StreamHandlers:
         validation.check_name(params, request.args[0])
         account = request.account
         if is_staged(params):
-            async with self._account_locks[account.number], self._assigner.lock:
+            async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
                 outcome = await self._staged.create(request, params.to_config())
         else:
             outcome = await self._create_ordinary(request, params)
@@ -121,7 +121,7 @@ class StreamHandlers:
         if not list_sources(params) and (outcome := await self._create_concurrently(request, params)):
             return outcome
         account = request.account
-        async with self._account_locks[account.number], self._assigner.lock:
+        async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
             config, existing = self._validate_create(request, params)
             stream = existing or await self._assigner.create(account, config, created=request.now, reply=request.reply)
             return Creation(stream, is_new=existing is None)
@@ -183,7 +183,7 @@ class StreamHandlers:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         account = request.account
-        async with self._account_locks[account.number], self._assigner.lock:
+        async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
             if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
                 config = self._staged.validate_update(request, staged, params.to_config())
             else:
@@ -213,7 +213,7 @@ class StreamHandlers:
         """Delete a stream. A restore can have the stream's staged replacement take its place."""
         if not is_empty(request.body):
             activation = parse_activation(request.body)
-            async with self._account_locks[request.account.number], self._assigner.lock:
+            async with self._account_locks[request.account.number].hold(), self._assigner.lock.hold():
                 await self._staged.replace(request, activation)
             return Success()
         # Creations wait until the stream has stopped accepting messages, because they may take over its subjects.

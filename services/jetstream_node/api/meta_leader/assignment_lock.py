@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from enum import Enum, auto
-from types import TracebackType
 from typing import Final
 
 import trio
@@ -30,7 +29,7 @@ class _Waiter(Struct, frozen=True, eq=False):
 
 
 class AssignmentLock:
-    """A FIFO lock. Entering it directly takes it in `Mode.EXCLUSIVE`."""
+    """A FIFO lock."""
 
     __slots__ = ("_holders", "_mode", "_waiters")
 
@@ -40,7 +39,7 @@ class AssignmentLock:
         self._waiters: deque[_Waiter] = deque()
 
     @asynccontextmanager
-    async def hold(self, mode: Mode) -> AsyncIterator[None]:
+    async def hold(self, mode: Mode = Mode.EXCLUSIVE) -> AsyncIterator[None]:
         """Hold the lock in `mode` for the duration of the block."""
         await self.acquire(mode)
         try:
@@ -79,11 +78,3 @@ class AssignmentLock:
     def _wake(self) -> None:
         while self._waiters and self._admit(self._waiters[0].mode):
             self._waiters.popleft().granted.set()
-
-    async def __aenter__(self) -> None:
-        await self.acquire(Mode.EXCLUSIVE)
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.release()

@@ -70,7 +70,7 @@ class MoveCommitter:
                 self._selector.pending.record(config, added, -1)
 
         for start in range(0, len(groups), MOVES_AT_ONCE):
-            async with self._assigner.lock:
+            async with self._assigner.lock.hold():
                 await self.measure()
                 async with trio.open_nursery() as nursery:
                     for group in groups[start : start + MOVES_AT_ONCE]:
