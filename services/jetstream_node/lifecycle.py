@@ -12,6 +12,7 @@ import trio
 
 from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader.duties import MetaLeaderTasks
+from services.jetstream_node.cluster.meta_group import MetaGroupListener
 from services.jetstream_node.meta.entries import DeleteStream
 from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
@@ -162,7 +163,14 @@ class JetStreamNode:
             nursery.start_soon(
                 self._leader_tasks.keep_reconciling, core.nodes, core.leaders, core.resources.log, name="placement"
             )
-        nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
+        listener = MetaGroupListener(
+            expected_nodes=self._expected_nodes,
+            on_elected=self._leader_tasks.take_over,
+            on_admitted=self._leader_tasks.reconcile_placement,
+            on_conflict=self._on_conflict,
+            restart=self._role_exit.restart,
+        )
+        nursery.start_soon(core.meta_group.run, listener, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(core.surveyor.run, name="survey")
         nursery.start_soon(self._keep_files, name="files")
@@ -289,21 +297,7 @@ class JetStreamNode:
         self._upkeep.check()
         self._core.meta.checkpoint()
 
-    # `MetaGroupListener` implementation.
-
-    def expected_nodes(self) -> int:
-        return self._expected_nodes()
-
-    async def on_elected(self) -> None:
-        await self._leader_tasks.take_over()
-
-    async def on_admitted(self) -> None:
-        await self._leader_tasks.reconcile_placement()
-
-    def on_conflict(self, is_suspended: bool) -> None:
+    def _on_conflict(self, is_suspended: bool) -> None:
         self._core.reads.revoke_all()
         self._core.claims.review()
         self._core.reconciler.suspend(is_suspended)
-
-    def restart(self) -> None:
-        self._role_exit.restart()

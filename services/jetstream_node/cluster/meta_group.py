@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 import trio
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
@@ -34,23 +36,19 @@ WARN_AFTER_S: Final = 10.0
 """Log a warning after this long without a meta group."""
 
 
-class MetaGroupListener(Protocol):
+class MetaGroupListener(Struct, frozen=True, kw_only=True):
     """What the meta group needs from the rest of the node."""
 
-    def expected_nodes(self) -> int:
-        """Return the minimum cluster size."""
-
-    async def on_elected(self) -> None:
-        """Take over as the meta leader."""
-
-    async def on_admitted(self) -> None:
-        """Run on the meta leader before a membership change takes effect, and thus before a new node is healthy."""
-
-    def on_conflict(self, is_suspended: bool) -> None:
-        """Suspend or resume serving streams."""
-
-    def restart(self) -> None:
-        """Exit so that the supervisor starts the role again."""
+    expected_nodes: Callable[[], int]
+    """Returns the minimum cluster size."""
+    on_elected: Callable[[], Awaitable[None]]
+    """Takes over as the meta leader."""
+    on_admitted: Callable[[], Awaitable[None]]
+    """Runs on the meta leader before a membership change takes effect, and thus before a new node is healthy."""
+    on_conflict: Callable[[bool], None]
+    """Suspends or resumes serving streams."""
+    restart: Callable[[], None]
+    """Exits so that the supervisor starts the role again."""
 
 
 class MetaGroup:
