@@ -62,18 +62,14 @@ class StreamLifecycle:
         self._indexes: dict[int, ConsumerIndex] = {}
         self._staged: set[int] = set()
         self._source_links = source_links
-        self._restricted: frozenset[str] = frozenset()
-
-    @property
-    def restricted_accounts(self) -> frozenset[str]:
-        """The accounts that restrict stream reads."""
-        return self._restricted
+        self.restricted_accounts: frozenset[str] = frozenset()
+        """The accounts that restrict stream reads. Change them with `set_restricted_accounts`."""
 
     def set_restricted_accounts(self, names: frozenset[str]) -> None:
         """Update the consumers' subscriptions in the accounts that start or stop restricting reads."""
-        if changed := names ^ self._restricted:
+        if changed := names ^ self.restricted_accounts:
             before = self._collect_consumer_subscriptions(changed)
-            self._restricted = names
+            self.restricted_accounts = names
             after = self._collect_consumer_subscriptions(changed)
             self._store.unsubscribe(list(before - after))
             self._store.subscribe(list(after - before))
@@ -263,7 +259,7 @@ class StreamLifecycle:
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, consumer))
 
     def _consumer_subscriptions(self, account: Account, stream: Stream, consumer: Consumer) -> list[Subscription]:
-        restricted = account.name in self._restricted
+        restricted = account.name in self.restricted_accounts
         return list(
             iter_consumer_subscriptions(account, stream, consumer, domain=self._domain, restricts_reads=restricted)
         )

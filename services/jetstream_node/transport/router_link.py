@@ -28,7 +28,8 @@ class RouterLink:
         self._dialer = LinkDialer(plan, log)
         self._cid = 0
         self._closed = trio.Event()
-        self._local_info = JetStreamInfo(defers_to_hub=False)
+        self.defers_to_hub = False
+        """Whether the router forwards API requests to the hub."""
         routes = plan.options.cluster.routes if plan.options.cluster is not None else ()
         self.info = RouterInfo(expected_nodes=max(len(routes) + 1, 2))
         self.info_received = trio.Event()
@@ -39,9 +40,8 @@ class RouterLink:
         for cid in itertools.count(FIRST_LINK_CID):
             link = await dial_router(self._dialer)
             self._cid, self._closed = cid, trio.Event()
-            self._engine.adopt(
-                link.detach(), link_handover(cid, kind="router"), initial_output=info_line(self._local_info)
-            )
+            greeting = info_line(JetStreamInfo(defers_to_hub=self.defers_to_hub))
+            self._engine.adopt(link.detach(), link_handover(cid, kind="router"), initial_output=greeting)
             on_connect(self._dialer.identity)
             await self._closed.wait()
 
@@ -55,12 +55,7 @@ class RouterLink:
         self._log.warn(f"JetStream lost its link to the router ({reason}); reconnecting")
         self._closed.set()
 
-    @property
-    def defers_to_hub(self) -> bool:
-        """Whether the router forwards API requests to the hub."""
-        return self._local_info.defers_to_hub
-
     def defer_to_hub(self, defers: bool) -> None:
         """Tell the router whether to forward API requests to the hub."""
-        self._local_info = JetStreamInfo(defers_to_hub=defers)
-        self._engine.send_to_peer(self._cid, info_line(self._local_info))
+        self.defers_to_hub = defers
+        self._engine.send_to_peer(self._cid, info_line(JetStreamInfo(defers_to_hub=defers)))
