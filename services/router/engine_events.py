@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Mapping
-from typing import Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import trio
 
@@ -43,7 +43,6 @@ from services.shared.engine.events import (
     UnknownAccountUsed,
 )
 from services.shared.role_link.info import is_link
-from services.shared.system.events import EventClient
 from services.shared.system.reports import DepartedLeafnode
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
@@ -51,6 +50,9 @@ from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.service import LeafnodeService
 
 _SLOW = (CloseReason.SLOW_CONSUMER_PENDING_BYTES, CloseReason.SLOW_CONSUMER_WRITE_DEADLINE)
 _QUIET = (CloseReason.CLIENT_CLOSED, CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)
@@ -111,32 +113,11 @@ class PeerHandler(Protocol):
         """Return the connection's log prefix, or an empty string if it belongs to another handler."""
 
 
-class LeafnodeHandler(Protocol):
-    """Handles engine events for leafnode connections."""
-
-    def on_connect(self, cid: int, text: bytes) -> bool:
-        """Handle CONNECT. Return False if `cid` is not a leafnode connection."""
-
-    def on_info(self, cid: int, text: bytes) -> bool:
-        """Handle INFO. Return False if `cid` is not a leafnode connection."""
-
-    def on_error(self, cid: int, text: bytes) -> None:
-        """Handle an -ERR from the peer."""
-
-    def client_info(self, cid: int) -> EventClient | None:
-        """Describe the peer for system events, or return None if it is not a leafnode."""
-
-    def on_closed(self, cid: int, reason: CloseReason, detail: str) -> bytes | None:
-        """Handle a closed connection. Return its JSON metadata if it was a leafnode."""
-
-    def log_prefix(self, cid: int) -> str:
-        """Return the log prefix, or an empty string if `cid` is not a leafnode connection."""
-
-
 class EventDispatcher:
     """Routes engine events to the router's components.
 
-    `on_message` receives the messages for the server's internal subscriptions. `on_mqtt` is set if MQTT is enabled.
+    `on_message` receives the messages for the server's internal subscriptions. `on_mqtt` and `leafnodes` are set if
+    those features are enabled.
     """
 
     def __init__(self, core: RouterCore, system: SystemService, *, on_message: Callable[[Delivery], None]) -> None:
@@ -152,13 +133,10 @@ class EventDispatcher:
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
         self._peer_handlers: list[PeerHandler] = []
-        self._leafnodes: LeafnodeHandler | None = None
+        self.leafnodes: LeafnodeService | None = None
 
     def add_peer_handler(self, handler: PeerHandler) -> None:
         self._peer_handlers.append(handler)
-
-    def set_leafnode_handler(self, handler: LeafnodeHandler) -> None:
-        self._leafnodes = handler
 
     def is_peer(self, cid: int) -> bool:
         """Return whether a connection is a route, gateway or role link."""
@@ -191,7 +169,7 @@ class EventDispatcher:
             case Delivery():
                 self._on_message(event)
             case ConnectReceived():
-                if self._leafnodes is None or not self._leafnodes.on_connect(event.cid, event.json):
+                if self.leafnodes is None or not self.leafnodes.on_connect(event.cid, event.json):
                     self._connect_handler.handle_connect(event.cid, event.json, event.accept_info)
             case ClientAdmitted():
                 account = self._numbers.name(event.account)
@@ -217,7 +195,7 @@ class EventDispatcher:
                 name = sid.decode(errors="replace")
                 self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {limit} reached for sid '{name}'")
             case PeerInfoReceived():
-                if self._leafnodes is not None and self._leafnodes.on_info(event.cid, event.json):
+                if self.leafnodes is not None and self.leafnodes.on_info(event.cid, event.json):
                     return
                 for handler in self._peer_handlers:
                     if handler.log_prefix(event.cid):
@@ -229,8 +207,8 @@ class EventDispatcher:
                     if event.paused_cid is not None:
                         self._engine.resume_peer(event.paused_cid)
             case PeerErrorReceived():
-                if self._leafnodes is not None:
-                    self._leafnodes.on_error(event.cid, event.text)
+                if self.leafnodes is not None:
+                    self.leafnodes.on_error(event.cid, event.text)
             case ClientInfoReceived():
                 self._check_info(event.cid, event.json)
             case MessageTraced() | TraceReported():
@@ -257,9 +235,9 @@ class EventDispatcher:
                 self._system.harms.on_refused(event.reason, f"{prefix}: {event.reason.text}")
         if any(handler.on_closed(event.cid, event.reason, event.detail) for handler in self._peer_handlers):
             return
-        if self._leafnodes is not None:
-            client_info = self._leafnodes.client_info(event.cid)
-            if (metadata := self._leafnodes.on_closed(event.cid, event.reason, event.detail)) is not None:
+        if self.leafnodes is not None:
+            client_info = self.leafnodes.client_info(event.cid)
+            if (metadata := self.leafnodes.on_closed(event.cid, event.reason, event.detail)) is not None:
                 closed = self._record_closed(event, account=event.account, metadata=metadata)
                 if client_info is not None:
                     self._system.events.leafnode_disconnected(client_info, closed)
@@ -328,7 +306,7 @@ class EventDispatcher:
         """Return a connection's log prefix. Events may still arrive after the connection has closed."""
         if prefix := next(filter(None, (handler.log_prefix(cid) for handler in self._peer_handlers)), ""):
             return prefix
-        if self._leafnodes is not None and (prefix := self._leafnodes.log_prefix(cid)):
+        if self.leafnodes is not None and (prefix := self.leafnodes.log_prefix(cid)):
             return prefix
         views = self._engine.connections([cid])
         if not views:

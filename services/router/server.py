@@ -228,7 +228,7 @@ class Router:
         self._nursery.start_soon(serve_console_login, fd, self._listeners, self._config.options, self._core.log)
 
     def _attach_leafnodes(self, service: LeafnodeService) -> None:
-        self._dispatcher.set_leafnode_handler(service)
+        self._dispatcher.leafnodes = service
         self._client_setup.leafnodes = service
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         service.connect_handler.on_connected = self._system.on_leafnode_connected

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,6 +11,7 @@ from services.router.auth.authenticate import AuthContext
 from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.connections.counts import ConnectionCounts, Count
 from services.router.connections.metadata import ConnectionMetadata
+from services.shared.engine.native import TlsSession
 from services.shared.identity.certificates import PeerCertificate
 
 
@@ -75,19 +75,7 @@ def build_leaf_metadata(
     )
 
 
-class TlsSessionInfo(Protocol):
-    """An established TLS session."""
-
-    @property
-    def version(self) -> str | None:
-        """The TLS protocol version."""
-
-    @property
-    def cipher(self) -> str | None:
-        """The cipher suite."""
-
-
-def describe_tls(session: TlsSessionInfo | None) -> tuple[str, str]:
+def describe_tls(session: TlsSession | None) -> tuple[str, str]:
     """Return the TLS version and cipher suite, or empty strings without TLS."""
     return ("", "") if session is None else (session.version or "", session.cipher or "")
 

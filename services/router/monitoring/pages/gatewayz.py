@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -12,7 +12,8 @@ from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import Clock, ConnectionInfo
 from services.router.monitoring.pages.subsz import SubscriptionDetail, render_subscriptions
 from services.shared.cluster.gateways.remote_clusters import Connection, RemoteClusters
-from services.shared.engine.views import ConnectionView, GatewayAccountView, InterestMode, SubscriptionView
+from services.shared.engine.native import ForwardingEngine
+from services.shared.engine.views import ConnectionView, InterestMode, SubscriptionView
 from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
@@ -24,19 +25,6 @@ _MODE_NAMES: Final[Mapping[InterestMode, str]] = {
     "transitioning": "Transitioning",
     "interest_only": "Interest-Only",
 }
-
-
-class GatewayViews(Protocol):
-    """The engine queries that GATEWAYZ needs."""
-
-    def gateways(self) -> list[ConnectionView]:
-        """Return all gateway connections."""
-
-    def gateway_accounts(self, cid: int) -> list[GatewayAccountView]:
-        """Return the per-account interest state of an outbound gateway."""
-
-    def subscriptions(self, cids: Sequence[int]) -> list[SubscriptionView]:
-        """Return the subscriptions registered on these connections."""
 
 
 class AccountNames(Struct, frozen=True, kw_only=True):
@@ -99,7 +87,7 @@ def add_connections(
     page: Gatewayz,
     options: GatewayzOptions,
     clusters: RemoteClusters,
-    engine: GatewayViews,
+    engine: ForwardingEngine,
     *,
     names: AccountNames,
     clock: Clock,
@@ -125,7 +113,9 @@ def add_connections(
 class _Renderer:
     """Renders gateway connections according to the request options."""
 
-    def __init__(self, options: GatewayzOptions, engine: GatewayViews, *, names: AccountNames, clock: Clock) -> None:
+    def __init__(
+        self, options: GatewayzOptions, engine: ForwardingEngine, *, names: AccountNames, clock: Clock
+    ) -> None:
         self._options = options
         self._engine = engine
         self._names = names

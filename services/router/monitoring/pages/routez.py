@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct, field
 from msgspec.structs import asdict, replace
@@ -14,21 +14,11 @@ from services.router.monitoring.pages.subsz import SubscriptionDetail, subscript
 from services.shared.cluster.compression import reported_mode
 from services.shared.cluster.routes.local_server import permission_to_json
 from services.shared.cluster.routes.peer import Peer
+from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.identity.permissions import Permissions
 from services.shared.system.requests import RequestOptions
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
-
-
-class RouteViews(Protocol):
-    """The engine queries that ROUTEZ needs."""
-
-    def routes(self) -> list[ConnectionView]:
-        """Return all route connections."""
-
-    def compressions(self, cids: Sequence[int]) -> list[str | None]:
-        """Return each connection's compression mode, or None if it is uncompressed."""
-
 
 Row: TypeAlias = tuple[Peer, ConnectionView, str]
 """A route's peer, connection view and compression mode."""
@@ -126,7 +116,7 @@ def statistics(rows: Iterable[Row]) -> list[RouteStat]:
     ]
 
 
-def build_rows(peers: Sequence[Peer], engine: RouteViews, *, compression: str) -> list[Row]:
+def build_rows(peers: Sequence[Peer], engine: ForwardingEngine, *, compression: str) -> list[Row]:
     """Pair each peer with its connection view. `compression` is the locally configured mode."""
     by_cid = {view.cid: view for view in engine.routes()}
     present = [peer for peer in peers if peer.cid in by_cid]
