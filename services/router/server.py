@@ -229,7 +229,7 @@ class Router:
 
     def _attach_leafnodes(self, service: LeafnodeService) -> None:
         self._dispatcher.leafnodes = service
-        self._client_setup.leafnodes = service
+        self._client_setup.leafnodes = service.acceptor
         self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         service.connect_handler.on_connected = self._system.on_leafnode_connected
 

@@ -141,7 +141,7 @@ class LeafAcceptor:
         """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
         timeout_s = (handover.auth_timeout_ns or 0) / 1e9
         deadline = stream.step_deadline(timeout_s) if timeout_s else float("inf")
-        buffer = _ReadBuffer()
+        buffer = bytearray()  # input that must be passed to the engine, also after a timeout
         with trio.move_on_at(deadline):
             await stream.send(info_line)
             if compression not in _COMPRESSION_DISABLED:
@@ -150,7 +150,7 @@ class LeafAcceptor:
                 deadline = stream.step_deadline(timeout_s)
         if self._connect_handler.find_pending(handover.cid) is None:
             return
-        fd, layers = stream.detach(buffer.received)
+        fd, layers = stream.detach(bytes(buffer))
         remaining_ns = max(1, round((deadline - trio.current_time()) * 1e9)) if timeout_s else 0
         self._engine.adopt(
             fd,
@@ -161,14 +161,14 @@ class LeafAcceptor:
             s2=layers.s2,
         )
 
-    async def _negotiate_compression(self, stream: LayeredStream, buffer: _ReadBuffer, cid: int, *, local: str) -> None:
+    async def _negotiate_compression(self, stream: LayeredStream, buffer: bytearray, cid: int, *, local: str) -> None:
         """Enable S2 if the leafnode requests it before CONNECT. Leave any other input for the engine."""
-        while b"\n" not in buffer.received:
+        while b"\n" not in buffer:
             data = await stream.recv()
-            if not data or len(buffer.received) > LINE_BYTES_MAX:
+            if not data or len(buffer) > LINE_BYTES_MAX:
                 return
-            buffer.received += data
-        line, _, rest = buffer.received.partition(b"\n")
+            buffer += data
+        line, _, rest = bytes(buffer).partition(b"\n")
         verb, _, argument = line.partition(b" ")
         if verb.upper() != b"INFO":
             return
@@ -177,16 +177,7 @@ class LeafAcceptor:
         except (MalformedLineError, UnknownCompressionError) as error:
             self._log_debug(cid, f"Error processing leafnode INFO: {error}")
             return
-        buffer.received = rest
+        buffer[:] = rest
         if mode:
-            buffer.received = stream.start_compression(mode, self.config.compression.rtt_thresholds_ns, rest)
+            buffer[:] = stream.start_compression(mode, self.config.compression.rtt_thresholds_ns, rest)
             await stream.send(self._connect_handler.initial_info(cid, compression=mode))
-
-
-class _ReadBuffer:
-    """Bytes read during the handshake that must be passed to the engine."""
-
-    __slots__ = ("received",)
-
-    def __init__(self) -> None:
-        self.received = b""

@@ -7,10 +7,9 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import trio
-from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.leafnodes.credentials import Secret, parse_credentials
@@ -33,10 +32,14 @@ from services.shared.cluster.links.tls import LinkTls
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls import LeafUrl, parse_leaf_url
+from services.shared.engine.native import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls import ChecksFor
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.service import LeafnodeService
 
 HOSTS_MAX: Final = 256
 """Maximum number of discovered URLs accepted from a hub."""
@@ -77,44 +80,6 @@ def reconnect_delay(text: str) -> float:
     return next((delay for known, delay in _DELAYS if known in text), 0.0)
 
 
-class HubConnection(Struct, frozen=True, kw_only=True):
-    """A connection to a hub that has completed its handshake."""
-
-    stream: LayeredStream
-    established: LeafEstablished
-    ip: str
-    port: int
-    websocket: bool = False
-
-
-class ConnectorHost(Protocol):
-    """The operations a connector needs from the leafnode service."""
-
-    outages: RemoteOutages
-
-    def build_connect(
-        self, remote: RemoteOptions, url: LeafUrl, hub: HubInfo, *, secret: Secret | None, compression: str
-    ) -> bytes:
-        """Encode the CONNECT for a hub. Raise ValueError for invalid credentials."""
-
-    def local_cluster(self) -> str:
-        """Return this server's cluster name."""
-
-    def next_cid(self) -> int:
-        """Allocate a connection ID."""
-
-    def adopt(
-        self, connector: RemoteConnector, cid: int, connection: HubConnection, *, now_ns: int
-    ) -> trio.Event | LeafFailed:
-        """Take ownership of a connection. Return an event that is set on close, or a failure if it is rejected."""
-
-    def prepare_switch(self, cid: int, closed: trio.Event, nursery: trio.Nursery) -> HubSwitch:
-        """Return the means to replace a connection."""
-
-    def pop_last_error(self, cid: int) -> str:
-        """Remove and return the last error on a closed connection."""
-
-
 class RemoteConnector:
     """Maintains the connection for one entry of `remotes`."""
 
@@ -122,7 +87,8 @@ class RemoteConnector:
         self,
         remote: RemoteOptions,
         *,
-        host: ConnectorHost,
+        host: LeafnodeService,
+        engine: ForwardingEngine,
         reconnect_s: float,
         should_report: Callable[[int, bool], bool],
         checks: ChecksFor,
@@ -133,6 +99,7 @@ class RemoteConnector:
         """Why there is no connection, if that is known."""
         self._checks = checks
         self._host = host
+        self._engine = engine
         self._reconnect_s = reconnect_s
         self._should_report = should_report
         self._log = log
@@ -187,9 +154,9 @@ class RemoteConnector:
         """Try each URL once, and the present one last. Return the connection that there is afterwards."""
         await trio.sleep(HUB_DELAY_S)  # the hub node closes its listener
         async with trio.open_nursery() as nursery:
-            switch = self._host.prepare_switch(old, closed, nursery)
+            switch = HubSwitch(self._engine, old, closed, nursery)
             for url in sorted([*self._configured, *self._discovered], key=lambda url: url == self._url):
-                cid, outcome = self._host.next_cid(), None
+                cid, outcome = self._engine.next_cid(), None
                 with Boundary(self._log, "a leafnode handshake"):
                     outcome = await self._dial(url, cid, switch)
                 if isinstance(outcome, trio.Event):
@@ -209,7 +176,7 @@ class RemoteConnector:
             for url in [*self._configured, *self._discovered]:
                 attempt += 1
                 self._log.debug(f'Trying to connect as leafnode to remote server on "{url.address}"')
-                cid = self._host.next_cid()
+                cid = self._engine.next_cid()
                 outcome: trio.Event | LeafFailed | str = DESCRIPTION
                 with Boundary(self._log, "a leafnode handshake"):
                     outcome = await self._dial(url, cid)
@@ -286,10 +253,7 @@ class RemoteConnector:
         # Do not register the connection if the remote was removed during the handshake.
         await trio.lowlevel.checkpoint_if_cancelled()
         if isinstance(outcome, LeafEstablished):
-            connection = HubConnection(
-                stream=stream, established=outcome, ip=link.ip, port=link.port, websocket=url.websocket
-            )
-            adopted = self._host.adopt(self, cid, connection, now_ns=time.time_ns())
+            adopted = self._host.adopt(self, cid, link, outcome, websocket=url.websocket, now_ns=time.time_ns())
             if isinstance(adopted, trio.Event):
                 self._url = url
                 self.update_urls(outcome.info)
@@ -322,7 +286,7 @@ class RemoteConnector:
     ) -> OutboundHandshake:
         """Create the handshake state machine, with S2 disabled if `ws_compressed`."""
         return OutboundHandshake(
-            cluster=self._host.local_cluster(),
+            cluster=self._host.connect_handler.cluster(),
             connect=lambda hub, compression: self._host.build_connect(
                 self.remote, url, hub, secret=secret, compression=compression
             ),

@@ -7,6 +7,7 @@ import re
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.leafnodes.protocol import ConnectCredentials
 from services.shared.config.urls import LeafUrl
@@ -50,11 +51,4 @@ def build_credentials(url: LeafUrl, secret: Secret | None, *, nonce: str) -> Con
     if secret is None:
         return basic
     sig = base64.urlsafe_b64encode(sign(secret.seed, nonce.encode())).rstrip(b"=").decode()
-    return ConnectCredentials(
-        user=basic.user,
-        password=basic.password,
-        auth_token=basic.auth_token,
-        nkey="" if secret.jwt else public_key(secret.seed),
-        jwt=secret.jwt,
-        sig=sig,
-    )
+    return replace(basic, nkey="" if secret.jwt else public_key(secret.seed), jwt=secret.jwt, sig=sig)

@@ -97,9 +97,6 @@ class LeafRegistry:
     def __iter__(self) -> Iterator[LeafPeer]:
         return iter(tuple(self._peers.values()))
 
-    def __len__(self) -> int:
-        return len(self._peers)
-
     def find(self, cid: int) -> LeafPeer | None:
         return self._peers.get(cid)
 

@@ -13,10 +13,9 @@ from msgspec.structs import replace
 from services.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
 from services.router.leafnodes.client_details import describe_leafnode, describe_pending_leafnode
 from services.router.leafnodes.connect_handler import LeafConnectHandler
-from services.router.leafnodes.connector import HubConnection, RemoteConnector, RemoteOutages
+from services.router.leafnodes.connector import RemoteConnector, RemoteOutages
 from services.router.leafnodes.credentials import Secret, build_credentials
-from services.router.leafnodes.hub_switch import HubSwitch
-from services.router.leafnodes.outbound_handshake import LeafFailed
+from services.router.leafnodes.outbound_handshake import LeafEstablished, LeafFailed
 from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import (
     HubInfo,
@@ -26,15 +25,14 @@ from services.router.leafnodes.protocol import (
     encode_lame_duck_info,
     parse_hub_info,
 )
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls
+from services.router.leafnodes.registry import LeafPeer, describe_tls
 from services.router.listeners.accept import accept_loop
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
-from services.shared.cluster.links.dial import ErrorReporting
+from services.shared.cluster.links.dial import ErrorReporting, Link
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls import LeafUrl
 from services.shared.engine.native import ForwardingEngine
-from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls import ChecksFor, no_checks
 from services.shared.system.events import EventClient
 from services.shared.telemetry.boundary import Boundary
@@ -69,6 +67,7 @@ class LeafnodeService:
         self, config: LeafnodeConfig, *, engine: ForwardingEngine, connect_handler: LeafConnectHandler, log: Logger
     ) -> None:
         self.connect_handler = connect_handler
+        self.registry = connect_handler.registry
         self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
         self.outages = RemoteOutages()
         self._engine = engine
@@ -83,11 +82,6 @@ class LeafnodeService:
         self._last_errors: dict[int, str] = {}
         self._missing_accounts: set[str] = set()
         self._leaving: set[int] = set()
-
-    @property
-    def registry(self) -> LeafRegistry:
-        """The established leafnode connections."""
-        return self.connect_handler.registry
 
     @property
     def has_remotes(self) -> bool:
@@ -134,6 +128,7 @@ class LeafnodeService:
                 connector = RemoteConnector(
                     remote,
                     host=self,
+                    engine=self._engine,
                     reconnect_s=reconnect_s,
                     should_report=self._should_report,
                     checks=self._remotes.checks,
@@ -208,11 +203,7 @@ class LeafnodeService:
     def _should_report(self, attempt: int, connected: bool) -> bool:
         return self._remotes.reporting.is_due(attempt, connected_before=connected)
 
-    async def handle_websocket(self, stream: LayeredStream, ip: str, port: int, *, ws_compressed: bool) -> None:
-        """Handle an inbound WebSocket leafnode. `ws_compressed` is true if the WebSocket compresses."""
-        await self.acceptor.handle_websocket(stream, ip, port, ws_compressed=ws_compressed)
-
-    # ConnectorHost implementation.
+    # For the connectors.
 
     def build_connect(
         self, remote: RemoteOptions, url: LeafUrl, hub: HubInfo, *, secret: Secret | None, compression: str
@@ -220,7 +211,7 @@ class LeafnodeService:
         """Encode the CONNECT for a hub. Raise ValueError for invalid credentials."""
         return encode_connect(
             self.connect_handler.server,
-            cluster=self.local_cluster(),
+            cluster=self.connect_handler.cluster(),
             headers=self.connect_handler.directory.headers_supported,
             is_hub=remote.hub,
             deny_publish=remote.deny_imports,
@@ -231,26 +222,25 @@ class LeafnodeService:
             extends_jetstream=self.connect_handler.extends(remote, hub),
         )
 
-    def local_cluster(self) -> str:
-        """Return this server's cluster name."""
-        return self.connect_handler.cluster()
-
-    def next_cid(self) -> int:
-        """Allocate a connection ID."""
-        return self._engine.next_cid()
-
     def adopt(
-        self, connector: RemoteConnector, cid: int, connection: HubConnection, *, now_ns: int
+        self,
+        connector: RemoteConnector,
+        cid: int,
+        link: Link,
+        established: LeafEstablished,
+        *,
+        websocket: bool,
+        now_ns: int,
     ) -> trio.Event | LeafFailed:
         """Hand a hub connection over to the engine.
 
         Return an event that is set on close, or a failure if it is rejected.
         """
-        remote, info = connector.remote, connection.established.info
+        remote, info = connector.remote, established.info
         peer = LeafPeer(
             cid=cid,
-            ip=connection.ip,
-            port=connection.port,
+            ip=link.ip,
+            port=link.port,
             name=info.server_name,
             server_id=info.server_id,
             cluster=info.cluster,
@@ -260,9 +250,9 @@ class LeafnodeService:
             solicited=True,
             isolated=remote.isolate,
             started_ns=now_ns,
-            websocket=connection.websocket,
-            tls=describe_tls(connection.stream.tls),
-            compression=connection.established.compression,
+            websocket=websocket,
+            tls=describe_tls(link.stream.tls),
+            compression=established.compression,
         )
         failed = self.connect_handler.register_solicited(peer)
         if failed is not None:
@@ -276,7 +266,7 @@ class LeafnodeService:
         on_failure = partial(self.on_closed, cid, CloseReason.INTERNAL_ERROR, "")
         with Boundary(self._log, "a leafnode handshake", on_failure=on_failure):
             handover = self.connect_handler.solicited_handover(peer, remote, info)
-            fd, layers = connection.stream.detach(connection.established.rest)
+            fd, layers = link.stream.detach(established.rest)
             self._engine.adopt(
                 fd, handover, received=layers.received, tls=layers.tls, framing=layers.framing, s2=layers.s2
             )
@@ -284,10 +274,6 @@ class LeafnodeService:
             with Boundary(self._log, "a system event"):
                 self.connect_handler.on_connected(peer)
         return closed
-
-    def prepare_switch(self, cid: int, closed: trio.Event, nursery: trio.Nursery) -> HubSwitch:
-        """Return the means to replace a solicited connection."""
-        return HubSwitch(self._engine, cid, closed, nursery)
 
     def list_errors(self) -> list[str]:
         """Return why the remotes without a connection have none."""

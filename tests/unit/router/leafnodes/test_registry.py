@@ -37,7 +37,7 @@ def test_removed_connection_is_not_duplicate() -> None:
     registry = LeafRegistry(ConnectionCounts())
     registry.add(peer(1))
     assert registry.remove(1) == peer(1) and registry.remove(1) is None
-    assert registry.find_duplicate(peer(2)) is None and len(registry) == 0
+    assert registry.find_duplicate(peer(2)) is None and list(registry) == []
 
 
 def test_connections_are_counted_by_account_and_cluster() -> None:
