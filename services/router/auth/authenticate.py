@@ -268,7 +268,7 @@ class _AuthAttempt:
             )
         except InvalidJwtError as error:
             sentinel = self.directory.default_sentinel
-            if sentinel and presented != sentinel and not _is_user_jwt(presented):
+            if sentinel and presented != sentinel and not is_user_jwt(presented):
                 return self.check_jwt(sentinel)
             rejected = self.reject(claimed_identity(self.connect_options), str(error))
             if not isinstance(error, AccountMissingError | AccountExpiredError) or not self.directory.has_resolver:
@@ -421,7 +421,7 @@ class _AuthAttempt:
         )
 
 
-def _is_user_jwt(text: str) -> bool:
+def is_user_jwt(text: str) -> bool:
     from services.shared.identity.jwt_validation import verify_jwt  # Lazy import: only needed in operator mode.
 
     try:

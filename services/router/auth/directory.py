@@ -229,7 +229,7 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
         operator_mode=options.operators.enabled,
         default_sentinel=options.default_sentinel,
         callout=callout,
-        callout_timeout_ns=options.authorization.timeout_ns or _default_timeout_ns(options.tls),
+        callout_timeout_ns=options.authorization.timeout_ns or default_auth_timeout_ns(options.tls),
         has_resolver=options.operators.has_dynamic_resolver,
         pinned=frozenset((*options.operators.pinned, system or "") if options.operators.pinned else ()),
     )
@@ -264,15 +264,15 @@ def _account(account: AccountOptions, *, is_system: bool) -> Account:
 
 def _mapped_types(options: Options) -> Iterator[ConnectionType]:
     """Yield the connection types whose listener has `verify_and_map` set."""
-    if _maps_certificates(options.tls):
+    if maps_certificates(options.tls):
         yield ConnectionType.STANDARD
-    if options.websocket is not None and _maps_certificates(options.websocket.tls):
+    if options.websocket is not None and maps_certificates(options.websocket.tls):
         yield ConnectionType.WEBSOCKET
-    if options.mqtt is not None and _maps_certificates(options.mqtt.tls):
+    if options.mqtt is not None and maps_certificates(options.mqtt.tls):
         yield from (ConnectionType.MQTT, ConnectionType.MQTT_WS)
 
 
-def _maps_certificates(tls: TlsOptions | None) -> bool:
+def maps_certificates(tls: TlsOptions | None) -> bool:
     return tls is not None and tls.verify_and_map
 
 
@@ -343,12 +343,12 @@ def _listeners(
     block = options.authorization
     single = _single_user(block, proxy_required=block.proxy_required)
     required = options.operators.enabled or bool(users) or single is not None
-    timeout_ns = block.timeout_ns or _default_timeout_ns(options.tls)
+    timeout_ns = block.timeout_ns or default_auth_timeout_ns(options.tls)
     client = ListenerPolicy(
         auth_required=required,
         auth_advertised=required and not options.no_auth_user,
         auth_timeout_ns=timeout_ns if required else None,
-        map_certificates=_maps_certificates(options.tls),
+        map_certificates=maps_certificates(options.tls),
         no_auth_user=options.no_auth_user or "".join(user.name for user in synthetic),
         single=single,
         proxy_required=block.proxy_required,
@@ -363,7 +363,7 @@ def _listeners(
             auth_required=required or overrides,
             auth_advertised=required or overrides,
             auth_timeout_ns=(own.auth_timeout_ns or timeout_ns) if required or overrides else None,
-            map_certificates=_maps_certificates(own.tls),
+            map_certificates=maps_certificates(own.tls),
             no_auth_user=own.no_auth_user if overrides else client.no_auth_user,
             single=own_user if overrides else single,
             proxy_required=client.proxy_required,
@@ -379,7 +379,7 @@ def _single_user(block: AuthorizationOptions | WebsocketOptions | MqttOptions, *
     return User(kind=UserKind.SINGLE, name=block.user, secret=block.password, proxy_required=proxy_required)
 
 
-def _default_timeout_ns(tls: TlsOptions | None) -> int:
+def default_auth_timeout_ns(tls: TlsOptions | None) -> int:
     return AUTH_TIMEOUT_NS if tls is None else tls.timeout_ns + TLS_GRACE_NS
 
 

@@ -22,7 +22,7 @@ from services.router.auth.jwt_validation import (
     UnknownIssuerError,
     validate_user_jwt,
 )
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
 from services.router.auth.result import Authorized, UserIdentity
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
@@ -49,13 +49,13 @@ def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthD
     name, proxy = session.account, session.proxy_key
     identity = UserIdentity(jwt_subject=session.subject)
     if proxy and proxy not in after.trusted_proxies:
-        return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
+        return violation(identity, CloseReason.PROXY_NOT_TRUSTED)
     old_account, new_account = before.accounts.get(name), after.accounts.get(name)
     if new_account is None and after.has_resolver:
         text = errors.ACCOUNT_AUTHENTICATION_EXPIRED
         return Close(err_text=text, close_reason=errors.CLOSES[text], debug_text="the account was deleted")
     if new_account is None:
-        return _violation(identity)
+        return violation(identity)
     if old_account == new_account and _server_limits(before) == _server_limits(after):
         return Keep()
     if _scope_template(old_account, session.issuer) != _scope_template(new_account, session.issuer):
@@ -70,7 +70,7 @@ def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthD
     except UnknownIssuerError:
         return Close(err_text=None, close_reason=CloseReason.AUTHENTICATION_FAILURE)
     except InvalidJwtError as error:
-        return _violation(identity, debug_text=str(error))
+        return violation(identity, debug_text=str(error))
     return ReplacePermissions(
         authorized=Authorized(
             account=new_account,
@@ -92,14 +92,3 @@ def _scope_template(account: Account | None, issuer: str) -> str | None:
     """Return the scope template of a signing key, or None if the account has no such key."""
     keys = () if account is None or account.claims is None else account.claims.signing_keys
     return next((key.template for key in keys if key.key == issuer), None)
-
-
-def _violation(
-    identity: UserIdentity, reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE, *, debug_text: str = ""
-) -> Close:
-    return Close(
-        err_text=errors.AUTHORIZATION_VIOLATION,
-        close_reason=reason,
-        log_text=identity.auth_error_message,
-        debug_text=debug_text,
-    )

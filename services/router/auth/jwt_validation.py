@@ -164,17 +164,17 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
             raise InvalidJwtError("Account JWT is not yet valid")
         if limits.bearer and account_claims.disallow_bearer:
             raise InvalidJwtError("Account does not allow bearer tokens")
-        if is_revoked(claims, account_claims):
+        if claim_rules.is_revoked(account_claims.revocations, claims.subject, issued_s=claims.issued_s):
             raise JwtRevokedError("User authentication revoked")
         if not limits.allows_address(address):
             raise InvalidJwtError(f"Bad src Ip {address}")
-        expires_ns, text = _earliest_expiry(claims, account_claims, limits, now_ns=now_ns)
+        expires_ns, text = earliest_expiry(claims, limits, account_expires_s=account_claims.expires_s, now_ns=now_ns)
         return User(
             kind=UserKind.JWT,
             name=claims.subject,
             account=account.name,
             permissions=limits.permissions or account_claims.permissions,
-            connection_types=_connection_types(limits),
+            connection_types=known_connection_types(limits),
             proxy_required=limits.proxy_required,
             usage=tagged_user_usage(claims.tags),
             credentials=JwtCredentials(
@@ -191,11 +191,6 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
         )
     except ClaimsError as error:
         raise InvalidJwtError(f"User JWT is not valid: {error}") from None
-
-
-def is_revoked(claims: Claims, account: AccountClaims) -> bool:
-    """Return whether a revocation for this user, or for all users, covers the JWT's issue time."""
-    return claim_rules.is_revoked(account.revocations, claims.subject, issued_s=claims.issued_s)
 
 
 def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
@@ -225,7 +220,7 @@ def _resolve_limits(claims: Claims, account_claims: AccountClaims, *, account: A
     return parse_user_limits(expand_template(template, claims, account=account), version=claims.version)
 
 
-def _connection_types(limits: UserLimits) -> frozenset[ConnectionType]:
+def known_connection_types(limits: UserLimits) -> frozenset[ConnectionType]:
     """Return the recognized connection types. Reject a JWT that lists only unknown ones."""
     known = frozenset(ConnectionType[name] for name in limits.connection_types if name in ConnectionType.__members__)
     if limits.connection_types and not known:
@@ -233,13 +228,13 @@ def _connection_types(limits: UserLimits) -> frozenset[ConnectionType]:
     return known
 
 
-def _earliest_expiry(
-    claims: Claims, account: AccountClaims, limits: UserLimits, *, now_ns: int
+def earliest_expiry(
+    claims: Claims, limits: UserLimits, *, account_expires_s: int, now_ns: int
 ) -> tuple[int | None, str]:
     """Return the earliest expiry time and the error to send when it is reached."""
     expiries = [(claims.expires_s * SECOND_NS, errors.USER_AUTHENTICATION_EXPIRED)] if claims.expires_s else []
-    if account.expires_s:
-        expiries.append((account.expires_s * SECOND_NS, errors.ACCOUNT_AUTHENTICATION_EXPIRED))
+    if account_expires_s:
+        expiries.append((account_expires_s * SECOND_NS, errors.ACCOUNT_AUTHENTICATION_EXPIRED))
     if limits.times:
         end_ns = window_end_ns(limits, now_ns=now_ns)
         if end_ns is None:

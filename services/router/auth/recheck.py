@@ -57,7 +57,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
         return _SILENT_CLOSE
     policy = policy.for_connection(before.connection_type)
     if before.proxy_key and before.proxy_key not in after.trusted_proxies:
-        return _violation(before, reason=CloseReason.PROXY_NOT_TRUSTED)
+        return violation(before.identity, CloseReason.PROXY_NOT_TRUSTED)
     user = before.user
     if user is None:
         return _recheck_anonymous(before, after=after, policy=policy)
@@ -73,7 +73,7 @@ def recheck(before: Authorized, after: AuthDirectory) -> RecheckResult:
     if new_user is None or new_user.account != user.account:
         return _SILENT_CLOSE
     if new_user.secret != user.secret or not new_user.allows(before.connection_type):
-        return _violation(before)
+        return violation(before.identity)
     return _keep_user(before, new_user=new_user, after=after)
 
 
@@ -84,12 +84,12 @@ def _recheck_anonymous(before: Authorized, *, after: AuthDirectory, policy: List
     if claimed:
         # The client named a user while authentication was off, and its credentials were not retained.
         known = claimed in after.users or claimed in after.nkeys
-        return _violation(before) if known else _SILENT_CLOSE
+        return violation(before.identity) if known else _SILENT_CLOSE
     no_auth_user = after.users.get(policy.no_auth_user) or after.nkeys.get(policy.no_auth_user)
     if no_auth_user is None or before.identity.token or not no_auth_user.allows(before.connection_type):
-        return _violation(before)
+        return violation(before.identity)
     if no_auth_user.account != GLOBAL_ACCOUNT or (no_auth_user.proxy_required and not before.proxy_key):
-        return _violation(before)
+        return violation(before.identity)
     return _rebind(before, user=no_auth_user, after=after)
 
 
@@ -98,13 +98,13 @@ def _recheck_token(before: Authorized, *, user: User, after: AuthDirectory, poli
         return _rebind(before, user=None, after=after)
     single = policy.single
     if single is None or single.kind is not UserKind.TOKEN or single.secret != user.secret:
-        return _violation(before)
+        return violation(before.identity)
     return _keep_user(before, new_user=single, after=after)
 
 
 def _keep_user(before: Authorized, *, new_user: User, after: AuthDirectory) -> RecheckResult:
     if new_user.proxy_required and not before.proxy_key:
-        return replace(_violation(before, reason=CloseReason.PROXY_REQUIRED), debug_text=PROXY_REQUIRED_MESSAGE)
+        return violation(before.identity, CloseReason.PROXY_REQUIRED, debug_text=PROXY_REQUIRED_MESSAGE)
     return _rebind(before, user=new_user, after=after)
 
 
@@ -123,7 +123,13 @@ def _rebind(before: Authorized, *, user: User | None, after: AuthDirectory) -> R
     return Keep() if authorized == before else ReplacePermissions(authorized=authorized)
 
 
-def _violation(before: Authorized, *, reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE) -> Close:
+def violation(
+    identity: UserIdentity, reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE, *, debug_text: str = ""
+) -> Close:
+    """Close a connection with `Authorization Violation`."""
     return Close(
-        err_text=errors.AUTHORIZATION_VIOLATION, close_reason=reason, log_text=before.identity.auth_error_message
+        err_text=errors.AUTHORIZATION_VIOLATION,
+        close_reason=reason,
+        log_text=identity.auth_error_message,
+        debug_text=debug_text,
     )

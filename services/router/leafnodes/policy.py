@@ -12,12 +12,13 @@ from msgspec.structs import replace
 
 from services.router.auth.directory import (
     AUTH_TIMEOUT_NS,
-    TLS_GRACE_NS,
     AuthDirectory,
     ListenerKind,
     ListenerPolicy,
     User,
     UserKind,
+    default_auth_timeout_ns,
+    maps_certificates,
 )
 from services.router.auth.result import Rejected
 from services.router.leafnodes.protocol import LeafConnect
@@ -115,14 +116,13 @@ def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory
 
 def leaf_auth_timeout_ns(leafnodes: LeafnodesOptions) -> int:
     """Return how long a leafnode has to authenticate."""
-    default_ns = AUTH_TIMEOUT_NS if leafnodes.tls is None else leafnodes.tls.timeout_ns + TLS_GRACE_NS
-    return leafnodes.auth_timeout_ns or default_ns
+    return leafnodes.auth_timeout_ns or default_auth_timeout_ns(leafnodes.tls)
 
 
 def _with_client_users(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
     policy = replace(
         directory.listeners[ListenerKind.CLIENT],
-        map_certificates=_maps_certificates(leafnodes),
+        map_certificates=maps_certificates(leafnodes.tls),
         websocket_no_auth_user="" if options.websocket is None else options.websocket.no_auth_user,
     )
     return replace(directory, listeners=MappingProxyType({ListenerKind.LEAF: policy}))
@@ -134,7 +134,7 @@ def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) 
         auth_required=True,
         auth_advertised=True,
         auth_timeout_ns=AUTH_TIMEOUT_NS,
-        map_certificates=_maps_certificates(leafnodes),
+        map_certificates=maps_certificates(leafnodes.tls),
     )
     if directory.callout is not None:
         # These users bypass the auth callout, and may forward the callout requests of their own servers.
@@ -147,10 +147,6 @@ def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) 
         names=(),
         listeners=MappingProxyType({ListenerKind.LEAF: policy}),
     )
-
-
-def _maps_certificates(leafnodes: LeafnodesOptions) -> bool:
-    return leafnodes.tls is not None and leafnodes.tls.verify_and_map
 
 
 def _user(user: LeafUserOptions) -> User:

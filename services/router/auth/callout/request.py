@@ -7,11 +7,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct, field
 
+from services.router.auth.authenticate import is_user_jwt
 from services.router.auth.directory import ListenerKind
 from services.router.auth.result import Delegate
-from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_signatures import issue_jwt
-from services.shared.identity.jwt_validation import verify_jwt
 
 AUDIENCE: Final = "nats-authorization-request"
 SECOND_NS: Final = 1_000_000_000
@@ -85,7 +84,7 @@ def encode_request(
         user_nkey=user_nkey,
         client_info=_client_info(login),
         connect_opts=_ConnectOptions(
-            jwt=options.jwt or (options.password if options.mqtt_client and _is_user_jwt(options.password) else ""),
+            jwt=options.jwt or (options.password if options.mqtt_client and is_user_jwt(options.password) else ""),
             nkey=options.nkey,
             sig=options.sig,
             auth_token=options.auth_token,
@@ -108,14 +107,6 @@ def encode_request(
         "nats": msgspec.to_builtins(request),
     }
     return issue_jwt(claims, seed=seed).encode()
-
-
-def _is_user_jwt(text: str) -> bool:
-    try:
-        verify_jwt(text, "user")
-    except ClaimsError:
-        return False
-    return True
 
 
 def _client_info(login: Delegate) -> _ClientInfo:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from services.router.auth.authenticate import PROXY_REQUIRED_MESSAGE, reject_auth
 from services.router.auth.callout.users import authorize_callout_user, build_configured_user
 from services.router.auth.directory import AuthDirectory, User
-from services.router.auth.jwt_recheck import JwtSession
 from services.router.auth.jwt_validation import (
     SECOND_NS,
     AccountExpiredError,
@@ -81,19 +80,9 @@ def decide_login(
     if not user.allows(context.connection_type):
         return refuse(login, f"authorized user on account {quote(login.account)} not allowed to use connection type")
     assert user.credentials is not None, "a JWT user must have credentials"
-    session = JwtSession(
-        jwt=jwt,
-        subject=user.name,
-        issuer=user.credentials.issuer,
-        account=user.account,
-        remote_ip=context.remote_ip,
-        listener=context.listener,
-        connection_type=context.connection_type,
-        proxy_key=context.proxy_key,
-    )
     name = user.credentials.name
     identity = UserIdentity(user=name) if name else replace(login.identity, jwt_subject="")
-    return authorize_callout_user(user, session, identity=identity, directory=directory)
+    return authorize_callout_user(user, context, identity=identity, directory=directory)
 
 
 def refuse(login: Delegate, reason: str) -> Rejected:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from services.router.auth.authenticate import effective_limits
-from services.router.auth.directory import AuthDirectory, ConnectionType, User, UserKind
+from services.router.auth.authenticate import AuthContext, effective_limits
+from services.router.auth.directory import AuthDirectory, User, UserKind
 from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-from services.router.auth.jwt_validation import SECOND_NS, InvalidJwtError, JwtCredentials, window_end_ns
-from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
+from services.router.auth.jwt_validation import InvalidJwtError, JwtCredentials, earliest_expiry, known_connection_types
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, violation
 from services.router.auth.result import Authorized, UserIdentity
 from services.shared.config.jwt.account_claims import tagged_user_usage
 from services.shared.identity.errors import ClaimsError
@@ -31,21 +31,13 @@ def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int
     limits = parse_user_limits(claims.nats, version=claims.version)
     if not limits.allows_address(address):
         raise InvalidJwtError(f"Bad src Ip {address}")
-    deadlines_ns = [claims.expires_s * SECOND_NS] if claims.expires_s else []
-    if limits.times:
-        end_ns = window_end_ns(limits, now_ns=now_ns)
-        if end_ns is None:
-            raise InvalidJwtError("Outside connect times")
-        deadlines_ns.append(end_ns)
-    types = frozenset(ConnectionType[name] for name in limits.connection_types if name in ConnectionType.__members__)
-    if limits.connection_types and not types:
-        raise InvalidJwtError("Connection type not allowed")
+    expires_ns, expiry_error = earliest_expiry(claims, limits, account_expires_s=0, now_ns=now_ns)
     return User(
         kind=UserKind.JWT,
         name=claims.subject,
         account=claims.audience,
         permissions=limits.permissions,
-        connection_types=types,
+        connection_types=known_connection_types(limits),
         proxy_required=limits.proxy_required,
         usage=tagged_user_usage(claims.tags),
         credentials=JwtCredentials(
@@ -55,14 +47,14 @@ def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int
             tags=claims.tags,
             max_payload_bytes=limits.max_payload_bytes,
             max_subscriptions=limits.max_subscriptions,
-            expires_ns=min(deadlines_ns, default=None),
-            expiry_error=errors.USER_AUTHENTICATION_EXPIRED,
+            expires_ns=expires_ns,
+            expiry_error=expiry_error,
         ),
     )
 
 
 def authorize_callout_user(
-    user: User, session: JwtSession, *, identity: UserIdentity, directory: AuthDirectory
+    user: User, origin: AuthContext | JwtSession, *, identity: UserIdentity, directory: AuthDirectory
 ) -> Authorized:
     """Bind a connection to the user's account, which must be in the directory."""
     credentials, account = user.credentials, directory.accounts[user.account]
@@ -79,9 +71,9 @@ def authorize_callout_user(
         identity=identity,
         user=user,
         limits=effective_limits(account, directory, user),
-        listener=session.listener,
-        connection_type=session.connection_type,
-        proxy_key=session.proxy_key,
+        listener=origin.listener,
+        connection_type=origin.connection_type,
+        proxy_key=origin.proxy_key,
     )
 
 
@@ -102,9 +94,9 @@ def _recheck_configured_user(
 ) -> RecheckResult:
     account = after.accounts.get(session.account)
     if session.proxy_key and session.proxy_key not in after.trusted_proxies:
-        return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
+        return violation(identity, CloseReason.PROXY_NOT_TRUSTED)
     if account is None:
-        return _violation(identity, CloseReason.AUTHENTICATION_FAILURE)
+        return violation(identity, CloseReason.AUTHENTICATION_FAILURE)
     if account == before.accounts.get(account.name) and (
         effective_limits(account, before) == effective_limits(account, after)
     ):
@@ -116,7 +108,3 @@ def _recheck_configured_user(
         text = errors.USER_AUTHENTICATION_EXPIRED
         return Close(err_text=text, close_reason=errors.CLOSES[text], debug_text=str(error))
     return ReplacePermissions(authorized=authorize_callout_user(user, session, identity=identity, directory=after))
-
-
-def _violation(identity: UserIdentity, reason: CloseReason) -> Close:
-    return Close(err_text=errors.AUTHORIZATION_VIOLATION, close_reason=reason, log_text=identity.auth_error_message)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import asdict, astuple, replace
 
-from services.router.auth.directory import AUTH_TIMEOUT_NS, TLS_GRACE_NS
+from services.router.auth.directory import default_auth_timeout_ns
 from services.router.monitoring.pages.accstatz import Volume
 from services.router.monitoring.pages.connz import ProxyInfo
 from services.router.monitoring.pages.gatewayz import GatewayStat
@@ -205,7 +205,6 @@ def varz(
 ) -> Varz:
     """Render VARZ. `totals` are the engine's counters; `http_requests` counts monitoring requests by path."""
     options, identity, traffic, routed = config.options, config.identity, totals.traffic, totals.routed
-    tls_wait_ns = options.tls.timeout_ns + TLS_GRACE_NS if options.tls else AUTH_TIMEOUT_NS
     return Varz(
         server_id=identity.server_id,
         server_name=identity.server_name or identity.server_id,
@@ -229,7 +228,7 @@ def varz(
         http_port=options.http_port,
         http_base_path=options.http_base_path,
         https_port=options.https_port,
-        auth_timeout=json_seconds(options.authorization.timeout_ns or tls_wait_ns),
+        auth_timeout=json_seconds(options.authorization.timeout_ns or default_auth_timeout_ns(options.tls)),
         max_control_line=options.max_control_line_bytes,
         max_payload=options.max_payload_bytes,
         max_pending=options.max_pending_bytes,
