@@ -33,8 +33,7 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
 from services.shared.engine.limits import engine_limits, io_pool_size
-from services.shared.engine.native import CompiledPermissions, ForwardingEngine
-from services.shared.engine.rules import compile_permissions
+from services.shared.engine.native import ForwardingEngine
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
@@ -67,7 +66,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         )
 
     config = compile(plan.options, initial_advertised_cluster(plan.options, plan.identity))
-    permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+    permission_cache = PermissionCache()
     for user in (*config.directory.users.values(), *config.directory.nkeys.values()):
         permission_cache.get(user.permissions)
     numbers = AccountNumbers()

@@ -17,8 +17,6 @@ from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
 from services.shared.engine.events import ClientInfoReceived, ConnectionClosed, ConnectReceived, Event
-from services.shared.engine.native import CompiledPermissions
-from services.shared.engine.rules import compile_permissions
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -55,7 +53,7 @@ class SteppedRouter:
             self.engine.install_account(numbers.number(name), compiled.mappings.get(name))
         imports = ImportInstaller(self.engine, numbers, server_name=compiled.server_name, log=log, wall_s=lambda: 0)
         imports.install(before={}, after=compiled.imports)
-        permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+        permissions = PermissionCache()
         self.connect_handler = ConnectHandler(
             engine=self.engine,
             logins=Logins(self.engine, log, wall_ns=lambda: 0, user_counts=UserCounts(0)),

@@ -2,35 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
+from services.shared.engine.native import CompiledPermissions
+from services.shared.engine.rules import compile_permissions
 from services.shared.identity.permissions import Permissions
-
-P = TypeVar("P")
 
 CACHE_SIZE_MAX: Final = 4096
 """Maximum cache size. Needed because every JWT user may have distinct permissions."""
 
 
-class PermissionCache(Generic[P]):
+class PermissionCache:
     """A bounded cache of compiled permissions."""
 
-    __slots__ = ("_cache", "_compile")
+    __slots__ = ("_cache",)
 
-    def __init__(self, compiler: Callable[[Permissions], P]) -> None:
-        self._compile = compiler
-        self._cache: dict[Permissions, P] = {}
+    def __init__(self) -> None:
+        self._cache: dict[Permissions, CompiledPermissions] = {}
 
-    def get(self, permissions: Permissions | None) -> P | None:
+    def get(self, permissions: Permissions | None) -> CompiledPermissions | None:
         """Return the compiled permissions, or None if unrestricted. Raise ValueError for an invalid subject."""
         if permissions is None:
             return None
-        compiled: P | None = self._cache.get(permissions)
+        compiled = self._cache.get(permissions)
         if compiled is None:
             if len(self._cache) >= CACHE_SIZE_MAX:
                 del self._cache[next(iter(self._cache))]
-            compiled = self._cache[permissions] = self._compile(permissions)
+            compiled = self._cache[permissions] = compile_permissions(permissions)
         return compiled
 
     def clear(self) -> None:

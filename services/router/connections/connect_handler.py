@@ -49,7 +49,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.engine.handover import AcceptInfo, Admission, ListenerConfig, NoAuthRule
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.native import CompiledPermissions, ForwardingEngine, Mappings
+from services.shared.engine.native import ForwardingEngine, Mappings
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -117,11 +117,11 @@ class ConnectHandler:
         "_log",
         "_numbers",
         "_pending",
-        "_permission_cache",
         "config",
         "logins",
         "on_auth_error",
         "on_authorized",
+        "permission_cache",
     )
 
     def __init__(
@@ -131,14 +131,14 @@ class ConnectHandler:
         logins: Logins,
         config: RouterConfig,
         numbers: AccountNumbers,
-        permission_cache: PermissionCache[CompiledPermissions],
+        permission_cache: PermissionCache,
         counts: ConnectionCounts,
         log: Logger,
     ) -> None:
         self.config = config
         self._engine = engine
         self._numbers = numbers
-        self._permission_cache = permission_cache
+        self.permission_cache = permission_cache
         self._counts = counts
         self._log = log
         self.logins = logins
@@ -146,10 +146,10 @@ class ConnectHandler:
         self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
         self._pending: dict[int, PendingClient] = {}
 
-    def replace_config(self, config: RouterConfig, permission_cache: PermissionCache[CompiledPermissions]) -> None:
+    def replace_config(self, config: RouterConfig) -> None:
         """Use a new configuration for subsequent CONNECTs."""
         self.config = config
-        self._permission_cache = permission_cache
+        self.permission_cache.clear()
 
     def engine_listener(self, listener: ListenerKind) -> ListenerConfig:
         """Return the engine's settings for a plain TCP listener."""
@@ -313,7 +313,7 @@ class ConnectHandler:
         return Admission(
             cid=client.cid,
             account=self._numbers.number(account.name),
-            permissions=self._permission_cache.get(authorized.permissions),
+            permissions=self.permission_cache.get(authorized.permissions),
             options=ProtocolOptions(
                 verbose=connect_options.verbose,
                 pedantic=connect_options.pedantic,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from services.router.auth.authenticate import UNKNOWN_ADDRESS, AuthContext
 from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind, UserKind
+from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
 from services.router.auth.result import Authorized, claimed_identity, client_label
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import AcceptInfo
@@ -96,6 +96,18 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def public_jwt(self) -> str:
         """The user JWT, unless it is a bearer token, which is as sensitive as a password."""
         return "" if self.bearer else self.jwt
+
+    def configured_user(self, directory: AuthDirectory) -> User | None:
+        """Return the connection's user, if the directory has it. It has no JWT users and no callout users."""
+        match self.user_kind:
+            case UserKind.PASSWORD:
+                return directory.users.get(self.username)
+            case UserKind.NKEY:
+                return directory.nkeys.get(self.username)
+            case UserKind.SINGLE | UserKind.TOKEN:
+                return directory.listeners[self.listener].single
+            case _:
+                return None
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)

@@ -43,8 +43,6 @@ from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.engine.handover import Admission, LeafnodeInfo, RemoteServer
 from services.shared.engine.handover import ConnectOptions as ProtocolOptions
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.native import CompiledPermissions
-from services.shared.engine.rules import compile_permissions
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
 from services.shared.net.tls import UNPINNED_TEXT, matches_pins
@@ -94,7 +92,7 @@ class LeafConnectHandler:
         self._numbers = core.numbers
         self._logins = core.logins
         self._log = core.log
-        self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+        self._permission_cache = PermissionCache()
         self._pending: dict[int, PendingLeaf] = {}
         self._authorized: dict[int, Authorized] = {}
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None

@@ -33,14 +33,10 @@ class LiveConfig:
 
     def __init__(self, plan: RolePlan, core: RouterCore) -> None:
         self._core = core
-        self._options = plan.options
+        self.options = plan.options
         self._advertised = initial_advertised_cluster(plan.options, plan.identity)
         self._forwards_api = False
         self._accounts: AccountTable | None = None
-
-    @property
-    def options(self) -> Options:
-        return self._options
 
     @property
     def directory(self) -> AuthDirectory:
@@ -58,7 +54,7 @@ class LiveConfig:
 
     def apply(self, options: Options, config: RouterConfig) -> None:
         """Activate `options` and the `config` prepared from them, and reauthorize existing clients."""
-        self._options, self._accounts = options, None
+        self.options, self._accounts = options, None
         self._core.log.debug_enabled, self._core.log.trace_enabled = options.log.debug, options.log.trace
         self._core.engine.configure(engine_limits(options, memory_bytes=memory_bytes()))
         self._reloader().apply(config)
@@ -69,28 +65,28 @@ class LiveConfig:
         from services.router.config.compiler import with_account_changes
         from services.shared.config.jwt.account_changes import AccountTable
 
-        table = self._accounts = self._accounts or AccountTable(self._options)
+        table = self._accounts = self._accounts or AccountTable(self.options)
         table.apply(changes)
-        self._options = table.options
+        self.options = table.options
         config = with_account_changes(self._core.connect_handler.config, changes, table=table, compile=self.prepare)
         self._reloader().apply_to_accounts(config, changes.names)
 
     def forward_api(self) -> None:
         """Forward JetStream API requests to nats-server from now on, including after reloads."""
         self._forwards_api = True
-        self._reloader().apply(self.prepare(self._options))
+        self._reloader().apply(self.prepare(self.options))
 
     def advertise(self, advertised: AdvertisedCluster) -> bool:
         """Rebuild the INFO templates for a new cluster name or URL list. Return whether the name changed."""
         core, handler = self._core, self._core.connect_handler
         renamed = advertised.name != self.cluster_name
-        if configured_cluster(self._options) is not None:
+        if configured_cluster(self.options) is not None:
             self._advertised = advertised
-            templates = core.templates(self._options, self.directory, advertised)
+            templates = core.templates(self.options, self.directory, advertised)
             handler.config = replace(handler.config, templates=templates)
         if renamed:
             # Mappings can be scoped to a cluster name.
-            handler.config = replace(handler.config, mappings=core.compile(self._options, advertised).mappings)
+            handler.config = replace(handler.config, mappings=core.compile(self.options, advertised).mappings)
             for name, mappings in handler.config.mappings.items():
                 core.engine.install_account(core.numbers.number(name), mappings)
             install_tracing(core.engine, core.numbers, handler.config, before=handler.config.traces)
@@ -101,12 +97,4 @@ class LiveConfig:
         self.advertise(replace(self._advertised, lame_duck=True))
 
     def _reloader(self) -> Reloader:
-        core = self._core
-        return Reloader(
-            engine=core.engine,
-            imports=core.imports,
-            connect_handler=core.connect_handler,
-            numbers=core.numbers,
-            sample=random.sample,
-            log=core.log,
-        )
+        return Reloader(self._core, sample=random.sample)

@@ -7,27 +7,22 @@ from typing import TypeVar, assert_never
 
 from msgspec.structs import replace
 
-from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.imports import NO_IMPORTS
-from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import effective_limits
-from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
+from services.router.auth.directory import AuthDirectory, UserKind
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, UserIdentity
 from services.router.config.tracing import install_tracing
-from services.router.connections.connect_handler import ConnectHandler, RouterConfig
+from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.metadata import (
     ConnectionMetadata,
     client_from_metadata,
     decode_metadata,
     log_prefix_from_metadata,
 )
-from services.shared.accounts.registry import AccountNumbers
+from services.router.lifecycle.core import RouterCore
 from services.shared.engine.limits import payload_limit, subscription_limit
-from services.shared.engine.native import CompiledPermissions, ForwardingEngine
-from services.shared.engine.rules import compile_permissions
 from services.shared.engine.views import ConnectionView
-from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
@@ -37,35 +32,18 @@ _T = TypeVar("_T")
 class Reloader:
     """Performs one reload. `sample`, like `random.sample`, selects the connections to close when over the limit."""
 
-    __slots__ = (
-        "_before",
-        "_connect_handler",
-        "_engine",
-        "_imports",
-        "_log",
-        "_numbers",
-        "_permission_cache",
-        "_sample",
-    )
+    __slots__ = ("_before", "_connect_handler", "_engine", "_imports", "_log", "_numbers", "_sample")
 
     def __init__(
-        self,
-        *,
-        engine: ForwardingEngine,
-        imports: ImportInstaller,
-        connect_handler: ConnectHandler,
-        numbers: AccountNumbers,
-        sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]],
-        log: Logger,
+        self, core: RouterCore, *, sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]]
     ) -> None:
         self._sample = sample
-        self._engine = engine
-        self._imports = imports
-        self._connect_handler = connect_handler
-        self._numbers = numbers
-        self._log = log
-        self._before = connect_handler.config
-        self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+        self._engine = core.engine
+        self._imports = core.imports
+        self._connect_handler = core.connect_handler
+        self._numbers = core.numbers
+        self._log = core.log
+        self._before = core.connect_handler.config
 
     def apply(self, config: RouterConfig) -> None:
         """Apply `config` to new and existing connections."""
@@ -83,7 +61,7 @@ class Reloader:
         for name in names:
             if name in config.directory.accounts:
                 self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
-        self._connect_handler.replace_config(config, self._permission_cache)
+        self._connect_handler.replace_config(config)
         cids = None if recheck_all else self._affected_clients(config, names)
         views = [view for view in self._engine.connections(cids) if view.metadata]
         remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
@@ -108,34 +86,12 @@ class Reloader:
     def _recheck(self, view: ConnectionView, *, before: AuthDirectory, after: AuthDirectory) -> bool:
         """Reauthorize one connection. Return False if it was closed."""
         metadata = decode_metadata(view.metadata)
-        if metadata.user_kind is UserKind.JWT:
-            # Lazy import: only needed in operator mode.
-            from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
-
-            session = JwtSession(
-                jwt=metadata.jwt,
-                subject=metadata.username,
-                issuer=metadata.issuer,
-                account=metadata.account,
-                remote_ip=metadata.auth_ip,
-                listener=metadata.listener,
-                connection_type=metadata.connection_type,
-                proxy_key=metadata.proxy_key,
-            )
-            jwt_outcome = recheck_jwt_user(
-                session, before=before, after=after, now_ns=self._connect_handler.logins.wall_ns()
-            )
-            if not isinstance(jwt_outcome, Close):
-                self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.username)
-            return self._apply_outcome(view, metadata, jwt_outcome)
-        if metadata.user_kind is UserKind.CALLOUT:
-            from services.router.lifecycle.callout_clients import recheck_callout_client  # Lazy import: rarely used.
-
+        if metadata.user_kind in (UserKind.JWT, UserKind.CALLOUT):
             now_ns = self._connect_handler.logins.wall_ns()
-            callout_outcome = recheck_callout_client(metadata, before=before, after=after, now_ns=now_ns)
-            if not isinstance(callout_outcome, Close):
+            outcome = _recheck_jwt(metadata, before=before, after=after, now_ns=now_ns)
+            if not isinstance(outcome, Close):
                 self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.user)
-            return self._apply_outcome(view, metadata, callout_outcome)
+            return self._apply_outcome(view, metadata, outcome)
         authorized = _restore_authorization(metadata, before)
         if authorized is None:
             self._engine.close(view.cid, CloseReason.CLIENT_CLOSED)
@@ -186,7 +142,8 @@ class Reloader:
         self._engine.set_metadata(cid, metadata.with_authorization(authorized).encode())
         self._connect_handler.logins.schedule_expiry(cid, authorized)
         self._connect_handler.logins.update_usage_limits(cid, authorized, started_ns=metadata.started_ns)
-        for removed in self._engine.set_permissions(cid, self._permission_cache.get(authorized.permissions)):
+        permissions = self._connect_handler.permission_cache.get(authorized.permissions)
+        for removed in self._engine.set_permissions(cid, permissions):
             user = metadata.user
             self._log.info(
                 f'{log_prefix_from_metadata(cid, metadata)} - Removed sub {removed} for User "{user}" - not authorized'
@@ -205,44 +162,44 @@ def _select(by_account: Mapping[str, _T], names: Iterable[str]) -> dict[str, _T]
     return {name: by_account[name] for name in names if name in by_account}
 
 
+def _recheck_jwt(
+    metadata: ConnectionMetadata, *, before: AuthDirectory, after: AuthDirectory, now_ns: int
+) -> RecheckResult:
+    """Reauthorize a client by its own user JWT, or by the one that an auth callout service issued."""
+    from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user  # Lazy import: only needed with JWTs.
+
+    session = JwtSession(
+        jwt=metadata.jwt or metadata.callout_jwt,
+        subject=metadata.username,
+        issuer=metadata.issuer,
+        account=metadata.account,
+        remote_ip=metadata.auth_ip,
+        listener=metadata.listener,
+        connection_type=metadata.connection_type,
+        proxy_key=metadata.proxy_key,
+    )
+    if metadata.user_kind is UserKind.JWT:
+        return recheck_jwt_user(session, before=before, after=after, now_ns=now_ns)
+    from services.router.auth.callout.users import recheck_callout_user  # Lazy import: rarely used.
+
+    identity = UserIdentity.from_label(metadata.identity)
+    return recheck_callout_user(session, identity=identity, before=before, after=after, now_ns=now_ns)
+
+
 def _restore_authorization(metadata: ConnectionMetadata, directory: AuthDirectory) -> Authorized | None:
     """Rebuild a connection's authorization from its metadata and the old directory.
 
     Return None if its account or user is missing.
     """
-    account = directory.accounts.get(metadata.account)
-    if account is None:
+    account, user = directory.accounts.get(metadata.account), metadata.configured_user(directory)
+    if account is None or (user is None and metadata.user_kind is not None):
         return None
-    listener = metadata.listener
-    user: User | None = None
-    if metadata.user_kind is not None:
-        user = _find_user(metadata.user_kind, metadata.username, directory, listener)
-        if user is None:
-            return None
-    kind, _, name = metadata.identity.partition(":")
-    identity = UserIdentity(
-        nkey=name if kind == "nkey" else "", user=name if kind == "user" else "", token=kind == "token"
-    )
     return Authorized(
         account=account,
-        identity=identity,
+        identity=UserIdentity.from_label(metadata.identity),
         user=user,
         limits=effective_limits(account, directory),
-        listener=listener,
+        listener=metadata.listener,
         connection_type=metadata.connection_type,
         proxy_key=metadata.proxy_key,
     )
-
-
-def _find_user(kind: UserKind, name: str, directory: AuthDirectory, listener: ListenerKind) -> User | None:
-    match kind:
-        case UserKind.PASSWORD:
-            return directory.users.get(name)
-        case UserKind.NKEY:
-            return directory.nkeys.get(name)
-        case UserKind.SINGLE | UserKind.TOKEN:
-            return directory.listeners[listener].single
-        case UserKind.JWT | UserKind.CALLOUT:
-            return None
-        case _:
-            assert_never(kind)

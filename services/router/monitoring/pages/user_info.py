@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from services.router.auth.directory import AuthDirectory, User, UserKind
+from services.router.auth.directory import AuthDirectory, User
 from services.router.connections.metadata import ConnectionMetadata
 from services.shared.identity.permissions import Permissions, SubjectPermission
 
@@ -36,7 +36,7 @@ class UserInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def user_info(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns: int) -> UserInfo:
     """Render a connection's user, account, permissions and remaining lifetime."""
-    user = _jwt_user(metadata, directory, now_ns=now_ns) if metadata.jwt else _user(metadata, directory)
+    user = _jwt_user(metadata, directory, now_ns=now_ns) if metadata.jwt else metadata.configured_user(directory)
     permissions = metadata.callout_permissions or (user.permissions if user else None)
     expires_ns = user.credentials.expires_ns if user and user.credentials else metadata.callout_expires_ns
     return UserInfo(
@@ -56,18 +56,6 @@ def _jwt_user(metadata: ConnectionMetadata, directory: AuthDirectory, *, now_ns:
         return validate_user_jwt(metadata.jwt, directory=directory, address=metadata.auth_ip, now_ns=now_ns)
     except InvalidJwtError:
         return None  # the connection is about to be closed
-
-
-def _user(metadata: ConnectionMetadata, directory: AuthDirectory) -> User | None:
-    match metadata.user_kind:
-        case UserKind.PASSWORD:
-            return directory.users.get(metadata.username)
-        case UserKind.NKEY:
-            return directory.nkeys.get(metadata.username)
-        case UserKind.SINGLE | UserKind.TOKEN:
-            return directory.listeners[metadata.listener].single
-        case _:
-            return None
 
 
 def _permissions(permissions: Permissions) -> PermissionsInfo:
