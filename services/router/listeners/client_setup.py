@@ -7,9 +7,8 @@ itself (ADR-0003).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
@@ -17,32 +16,14 @@ from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.history import ClosedConnection, ClosedRing
 from services.router.connections.info import encode_nonce
 from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
-from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import WsOptions
 from services.shared.engine.native import ForwardingEngine, TlsSession, WebsocketSession
-from services.shared.identity.certificates import PeerCertificate
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
     from services.shared.net.layered_stream import LayeredStream
-
-
-class TransportLayers(Struct, frozen=True, kw_only=True):
-    """The TLS and WebSocket state negotiated before handover."""
-
-    websocket: WsOptions | None = None
-    tls: TlsSession | None = None
-    certificate: PeerCertificate | None = None
-    tls_version: str = ""
-    tls_cipher: str = ""
-    tls_first: bool = False
-    cookies: CookieCredentials = NO_CREDENTIALS
-    client_ip: str = ""
-
-
-PLAIN: Final = TransportLayers()
 
 
 class Detachable(Protocol):
@@ -117,30 +98,17 @@ class ClientSetup:
             self._log.debug(f"{client.log_prefix} - Client connection created")
         return client
 
-    def tls_layers(self, session: TlsSession, listener: ListenerKind) -> TransportLayers:
-        """Extract the peer's details from an established TLS session."""
+    def with_tls(self, client: PendingClient, session: TlsSession) -> PendingClient:
+        """Return the client with the details of its established TLS session."""
         certificate = None
         der = session.peer_certificate_der
-        if der is not None and self._connect_handler.config.directory.listeners[listener].map_certificates:
+        if der is not None and self._connect_handler.config.directory.listeners[client.listener].map_certificates:
             # Lazy import: the X.509 library is large and only needed with `verify_and_map`.
             from services.shared.identity.certificates import parse_certificate
 
             certificate = parse_certificate(der)
-        return TransportLayers(
-            tls=session, certificate=certificate, tls_version=session.version or "", tls_cipher=session.cipher or ""
-        )
-
-    def apply_layers(self, client: PendingClient, layers: TransportLayers) -> PendingClient:
-        """Return the client updated with its TLS and WebSocket details."""
         return replace(
-            client,
-            ip=layers.client_ip or client.ip,
-            socket_ip=client.ip if layers.client_ip else "",
-            certificate=layers.certificate,
-            tls_version=layers.tls_version,
-            tls_cipher=layers.tls_cipher,
-            tls_first=layers.tls_first,
-            cookies=layers.cookies,
+            client, certificate=certificate, tls_version=session.version or "", tls_cipher=session.cipher or ""
         )
 
     def initial_info(self, client: PendingClient) -> bytes:
@@ -179,7 +147,8 @@ class ClientSetup:
         *,
         info_line: bytes,
         received: bytes = b"",
-        layers: TransportLayers = PLAIN,
+        tls: TlsSession | None = None,
+        websocket: WsOptions | None = None,
     ) -> None:
         """Hand the connection over to the engine, and close it with -ERR if it exceeds `max_connections`."""
         handover = self._connect_handler.register(client)
@@ -188,8 +157,8 @@ class ClientSetup:
             handover,
             initial_output=info_line,
             received=received,
-            websocket=layers.websocket,
-            tls=layers.tls,
+            websocket=websocket,
+            tls=tls,
         )
         if self._is_over_limit():
             self._log.error(f"{client.log_prefix} - maximum connections exceeded")

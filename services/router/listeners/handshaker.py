@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.connections.info import NONCE_ENTROPY_BYTES
 from services.router.connections.metadata import PendingClient, as_visitor
-from services.router.listeners.client_setup import PLAIN, ClientSetup
+from services.router.listeners.client_setup import ClientSetup
 from services.router.listeners.proxy_handshake import receive_proxy_header
 from services.router.listeners.proxy_protocol import ProxyHeaderError
 from services.router.listeners.tls_handshake import (
@@ -133,8 +133,7 @@ class Handshaker:
             self._setup.hand_over(connection, client, info_line=b"", received=result.received)
             return
         tls_first = not result.info_sent and client.listener is ListenerKind.CLIENT
-        layers = replace(self._setup.tls_layers(result.session, client.listener), tls_first=tls_first)
-        client = self._setup.apply_layers(client, layers)
+        client = replace(self._setup.with_tls(client, result.session), tls_first=tls_first)
         if visitor is not None:
             client = as_visitor(client, visitor)
         if self._log.debug_enabled:
@@ -142,7 +141,7 @@ class Handshaker:
             version, suite = client.tls_version, client.tls_cipher
             self._log.debug(f"{client.log_prefix} - TLS version {version}, cipher suite {suite}")
         unsent_info = b"" if result.info_sent else self._setup.initial_info(client)
-        self._setup.hand_over(connection, client, info_line=unsent_info, layers=layers)
+        self._setup.hand_over(connection, client, info_line=unsent_info, tls=result.session)
 
     async def _negotiate(
         self, connection: socket.socket, client: PendingClient, info_line: bytes
@@ -177,10 +176,12 @@ class Handshaker:
             return
         if outcome.kind is UpgradeKind.MQTT:
             client = replace(client, listener=ListenerKind.MQTT, connection_type=ConnectionType.MQTT_WS)
-        layers = PLAIN if session is None else self._setup.tls_layers(session, client.listener)
+        if session is not None:
+            client = self._setup.with_tls(client, session)
+        if outcome.client_ip:
+            client = replace(client, ip=outcome.client_ip, socket_ip=client.ip)
+        client = replace(client, cookies=outcome.cookies)
         websocket = _websocket_layer(outcome, max_payload_bytes=self.config.max_payload_bytes)
-        layers = replace(layers, websocket=websocket, cookies=outcome.cookies, client_ip=outcome.client_ip)
-        client = self._setup.apply_layers(client, layers)
         if outcome.kind is UpgradeKind.LEAFNODE:
             # Lazy import: only needed for leafnodes over WebSocket.
             from services.shared.net.layered_stream import LayeredStream
@@ -188,7 +189,7 @@ class Handshaker:
             await self._setup.hand_over_leaf(LayeredStream(stream, tls=session), client, websocket)
             return
         info_line = self._setup.initial_info(client)
-        self._setup.hand_over(connection, client, info_line=info_line, layers=layers)
+        self._setup.hand_over(connection, client, info_line=info_line, tls=session, websocket=websocket)
 
     def _create_client(self, ip: str, port: int) -> PendingClient:
         return self._setup.create_client(

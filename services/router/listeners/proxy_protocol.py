@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from services.shared.wire.quote import quote
+
 LINE_BYTES_MAX: Final = 107
 """Maximum length of a v1 line, including CRLF."""
 
@@ -100,19 +102,13 @@ def _parse_v1_source(tokens: list[str]) -> SourceAddress | None:
 
 
 def _parse_port(text: str, side: str) -> int:
-    parsing = f"invalid {side} port: strconv.ParseUint: parsing {_quote(text)}"
+    parsing = f"invalid {side} port: strconv.ParseUint: parsing {quote(text)}"
     if not _DECIMAL.issuperset(text):
         raise ProxyHeaderError(f"{parsing}: invalid syntax")
     port = int(text)  # The line length limit bounds the digit count.
     if port > _PORT_MAX:
         raise ProxyHeaderError(f"{parsing}: value out of range")
     return port
-
-
-def _quote(text: str) -> str:
-    from services.shared.wire.quote import quote  # Lazy import: error path only.
-
-    return quote(text)
 
 
 def _parse_address(text: str) -> IPv4Address | IPv6Address:
