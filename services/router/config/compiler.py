@@ -32,7 +32,6 @@ from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODU
 
 if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions, GatewayOptions
-    from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.tls import TlsOptions
 
 RESPONSE_TIMEOUT_NS: Final = 120_000_000_000
@@ -162,41 +161,68 @@ def info_templates(
     advertised: AdvertisedCluster,
 ) -> dict[ListenerKind, InfoTemplate]:
     """Build the INFO template for each listener."""
+
+    def template(
+        listener: ListenerKind,
+        *,
+        host: str,
+        port: int,
+        tls: TlsOptions | None,
+        tls_optional: bool,
+        urls: tuple[str, ...],
+    ) -> InfoTemplate:
+        policy = directory.listeners[listener]
+        verify = tls is not None and (tls.verify or tls.verify_and_map)
+        return InfoTemplate(
+            ServerInfo(
+                server_id=identity.server_id,
+                server_name=identity.server_name,
+                version=COMPATIBLE_RELEASE,
+                go=f"{PRODUCT} {PRODUCT_VERSION}",
+                host=host,
+                port=port,
+                max_payload_bytes=directory.max_payload_bytes,
+                xkey=identity.xkey,
+                git_commit=git_commit,
+                headers=directory.headers_supported,
+                auth_advertised=policy.auth_advertised,
+                auth_required=directory.auth_required if listener is ListenerKind.CLIENT else policy.auth_required,
+                tls_required=tls is not None and not tls_optional,
+                tls_verify=verify,
+                tls_available=tls is not None and tls_optional,
+                api_level=JETSTREAM_API_LEVEL,
+                jetstream=options.jetstream is not None,
+                domain=options.jetstream.domain if options.jetstream is not None else "",
+                cluster=advertised.name,
+                connect_urls=urls,
+            )
+        )
+
     host, port = advertised_address(
         host=options.host, port=ports.get(NATS_LISTENER, options.port), advertise=options.client_advertise
     )
     urls = () if advertised.urls is None else client_urls(options, ports)
     templates = {
-        ListenerKind.CLIENT: _template(
-            directory,
+        ListenerKind.CLIENT: template(
             ListenerKind.CLIENT,
-            identity=identity,
-            git_commit=git_commit,
             host=host,
             port=port,
             tls=options.tls,
             tls_optional=options.allow_non_tls,
-            cluster=advertised.name,
             urls=connect_urls(local=() if advertised.lame_duck else urls, learned=advertised.urls),
-            jetstream=options.jetstream,
         )
     }
     websocket = options.websocket
     if websocket is not None and websocket.port:
         tls = None if websocket.no_tls else websocket.tls
         urls = () if advertised.ws_urls is None else websocket_urls(options, ports)
-        templates[ListenerKind.WEBSOCKET] = _template(
-            directory,
+        templates[ListenerKind.WEBSOCKET] = template(
             ListenerKind.WEBSOCKET,
-            identity=identity,
-            git_commit=git_commit,
             host=websocket.host,
             port=ports.get(WEBSOCKET_LISTENER, websocket.port),
             tls=tls,
             tls_optional=False,
-            cluster=advertised.name,
             urls=connect_urls(local=() if advertised.lame_duck else urls, learned=advertised.ws_urls),
-            jetstream=options.jetstream,
         )
     return templates
 
@@ -288,45 +314,3 @@ def _mappings(options: Options, *, cluster: str) -> dict[str, Mappings | None]:
         name: compile_mappings((*configured, *for_domain(name)), cluster=cluster)
         for name, configured in by_account.items()
     }
-
-
-def _template(
-    directory: AuthDirectory,
-    listener: ListenerKind,
-    *,
-    identity: Identity,
-    git_commit: str,
-    host: str,
-    port: int,
-    tls: TlsOptions | None,
-    tls_optional: bool,
-    cluster: str,
-    urls: tuple[str, ...],
-    jetstream: JetStreamOptions | None,
-) -> InfoTemplate:
-    policy = directory.listeners[listener]
-    verify = tls is not None and (tls.verify or tls.verify_and_map)
-    return InfoTemplate(
-        ServerInfo(
-            server_id=identity.server_id,
-            server_name=identity.server_name,
-            version=COMPATIBLE_RELEASE,
-            go=f"{PRODUCT} {PRODUCT_VERSION}",
-            host=host,
-            port=port,
-            max_payload_bytes=directory.max_payload_bytes,
-            xkey=identity.xkey,
-            git_commit=git_commit,
-            headers=directory.headers_supported,
-            auth_advertised=policy.auth_advertised,
-            auth_required=directory.auth_required if listener is ListenerKind.CLIENT else policy.auth_required,
-            tls_required=tls is not None and not tls_optional,
-            tls_verify=verify,
-            tls_available=tls is not None and tls_optional,
-            api_level=JETSTREAM_API_LEVEL,
-            jetstream=jetstream is not None,
-            domain=jetstream.domain if jetstream is not None else "",
-            cluster=cluster,
-            connect_urls=urls,
-        )
-    )

@@ -110,42 +110,23 @@ class InfoTemplate:
         self, *, client_id: int, client_ip: str, max_payload_bytes: int, account: str, is_system: bool
     ) -> bytes:
         """Encode the INFO sent after the first PONG, which names the connection's account."""
-        bound = b',"connect_info":true,"remote_account":' + encode_string(account)
-        return self._encode_update(
-            client_id=client_id,
-            client_ip=client_ip,
-            max_payload_bytes=max_payload_bytes,
-            tail=bound + (b',"acc_is_sys":true' if is_system else b""),
-        )
+        head, tail = self.connect_info_parts(max_payload_bytes=max_payload_bytes, account=account, is_system=is_system)
+        return head + _connection_fields(client_id=client_id, client_ip=client_ip, nonce=b"") + tail
 
     def connect_info_parts(self, *, max_payload_bytes: int, account: str, is_system: bool) -> tuple[bytes, bytes]:
         """Return the parts of `connect_info` before the client ID and after the client IP."""
         bound = b',"connect_info":true,"remote_account":' + encode_string(account)
         system = b',"acc_is_sys":true' if is_system else b""
-        head = self._later_head + b"%d" % max_payload_bytes + self._after_payload
-        return head, self._after_nonce + bound + system + self._last
+        return self._update_parts(max_payload_bytes, extra=bound + system)
 
     def update(self, *, client_id: int, client_ip: str, max_payload_bytes: int, lame_duck: bool = False) -> bytes:
         """Encode an asynchronous INFO announcing new `connect_urls` or lame duck mode."""
-        return self._encode_update(
-            client_id=client_id,
-            client_ip=client_ip,
-            max_payload_bytes=max_payload_bytes,
-            tail=b',"ldm":true' if lame_duck else b"",
-        )
+        head, tail = self._update_parts(max_payload_bytes, extra=b',"ldm":true' if lame_duck else b"")
+        return head + _connection_fields(client_id=client_id, client_ip=client_ip, nonce=b"") + tail
 
-    def _encode_update(self, *, client_id: int, client_ip: str, max_payload_bytes: int, tail: bytes) -> bytes:
-        return b"".join(
-            (
-                self._later_head,
-                b"%d" % max_payload_bytes,
-                self._after_payload,
-                _connection_fields(client_id=client_id, client_ip=client_ip, nonce=b""),
-                self._after_nonce,
-                tail,
-                self._last,
-            )
-        )
+    def _update_parts(self, max_payload_bytes: int, *, extra: bytes) -> tuple[bytes, bytes]:
+        head = self._later_head + b"%d" % max_payload_bytes + self._after_payload
+        return head, self._after_nonce + extra + self._last
 
 
 def encode_string(text: str) -> bytes:
