@@ -92,11 +92,6 @@ class ClosedConnection(Struct, frozen=True, kw_only=True):
         """The close reason as shown in monitoring."""
         return _REASON_TEXTS[self.reason]
 
-    @property
-    def subscription_views(self) -> list[SubscriptionView]:
-        """The connection's subscriptions, unless they have been trimmed."""
-        return list(self.subscriptions)
-
 
 class ClosedRing:
     """Holds the most recently closed connections."""

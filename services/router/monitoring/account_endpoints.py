@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,6 +21,7 @@ from services.shared.engine.views import AccountView, SubscriptionPage
 from services.shared.subjects.tokens import is_valid_literal_subject
 from services.shared.system.requests import Endpoint, EndpointError, EndpointTable, Requester, RequestOptions
 from services.shared.system.server_info import ServerBlock
+from services.shared.wire.times import rfc3339
 
 GLOBAL_ACCOUNT: Final = "$G"
 ALL_ACCOUNTS: Final = "PING"
@@ -71,35 +71,21 @@ class AccountEndpoints:
             and jetstream_limits_by_account(config.options).get(name) is not None,
         )
 
-    def _pending_responses(self, number: int) -> list[accountz.PendingResponse]:
+    def _pending_responses(self, number: int) -> list[accountz.ImportInfo]:
         sources = self._sources
         return [
-            accountz.PendingResponse(
-                subject=request.subject.decode(errors="replace"),
-                account=sources.numbers.name(request.requester_account),
-                reply=request.reply.decode(errors="replace"),
-                shared=request.shared,
-                latency=None
-                if request.latency is None
-                else ServiceLatency(
-                    results=request.latency.results.decode(),
-                    sampling=0 if request.latency.sampling == "headers" else request.latency.sampling,
-                ),
-            )
+            accountz.pending_response(request, account=sources.numbers.name(request.requester_account))
             for request in sources.engine.pending_requests(number, at_most=accountz.PENDING_RESPONSES_MAX)
         ]
 
     def _accountz(self, options: AccountzOptions, requester: Requester) -> accountz.Accountz:
         sources = self._sources
-        render = partial(
-            accountz.accountz,
-            server_id=sources.server_id,
-            now_ns=sources.wall_ns(),
-            system_account=self._config().system_account,
+        page = accountz.Accountz(
+            server_id=sources.server_id, now=rfc3339(sources.wall_ns()), system_account=self._config().system_account
         )
         if name := options.account:
-            return render(detail=self._detail(name))
-        return render(names=[name for name, _ in sources.accounts()])
+            return replace(page, account_detail=self._detail(name))
+        return replace(page, accounts=[name for name, _ in sources.accounts()])
 
     def _account_info(self, options: RequestOptions, requester: Requester) -> accountz.AccountInfo:
         return self._detail(requester.account)

@@ -171,7 +171,7 @@ class ConnectionEndpoints:
         subscriptions = self._sources.engine.subscriptions([row.view.cid for row in rows if row.closed is None])
         for row in rows:
             if row.closed is not None:
-                subscriptions += row.closed.subscription_views
+                subscriptions += row.closed.subscriptions
         return {sub.cid for sub in subscriptions if overlap(sub.subject.decode(errors="replace"), filter_subject)}
 
     def _connection(self, cid: int) -> ConnectionView | None:

@@ -6,21 +6,12 @@ from collections.abc import Callable
 from functools import partial
 
 import trio
-from msgspec import Struct
 
-from services.router.monitoring.pages.process import Profilez
+from services.router.monitoring.pages.process import Profilez, ProfilezOptions
 from services.shared.profiling.profiler import ProfileBusyError, Profiler
 from services.shared.system.requests import Requester
 from services.shared.telemetry.boundary import DESCRIPTION, report_internal_error
 from services.shared.telemetry.log import Logger
-
-
-class ProfileSpec(Struct, frozen=True, kw_only=True):
-    """The profile to collect: `cpu`, memory (`allocs`, `heap`) or stacks (`goroutine`, optionally as text)."""
-
-    name: str
-    duration_ns: int
-    as_text: bool
 
 
 class ProfileRequests:
@@ -34,13 +25,13 @@ class ProfileRequests:
         self._respond = respond
         self._profiles = Profiler()
 
-    def start(self, requester: Requester, spec: ProfileSpec) -> None:
+    def start(self, requester: Requester, options: ProfilezOptions) -> None:
         """Collect a profile in the background and respond when it is done."""
-        self._nursery.start_soon(partial(self._run, requester, spec), name=f"profile of {spec.name}")
+        self._nursery.start_soon(partial(self._run, requester, options), name=f"profile of {options.name}")
 
-    async def _run(self, requester: Requester, spec: ProfileSpec) -> None:
+    async def _run(self, requester: Requester, options: ProfilezOptions) -> None:
         try:
-            profile = await self._collect(spec)
+            profile = await self._collect(options)
         except ProfileBusyError as error:
             self._respond(requester, Profilez(None, str(error)))
             return
@@ -50,11 +41,11 @@ class ProfileRequests:
             return
         self._respond(requester, Profilez(profile, ""))
 
-    async def _collect(self, spec: ProfileSpec) -> bytes:
-        match spec.name:
+    async def _collect(self, options: ProfilezOptions) -> bytes:
+        match options.name:
             case "cpu":
-                return await self._profiles.cpu(spec.duration_ns)
+                return await self._profiles.cpu(options.duration)
             case "goroutine":
-                return await self._profiles.stacks(as_text=spec.as_text)
+                return await self._profiles.stacks(as_text=bool(options.debug))
             case _:
-                return await self._profiles.memory(spec.duration_ns)
+                return await self._profiles.memory(options.duration)

@@ -442,14 +442,12 @@ class SystemService:
 
     def _start_profile(self, requester: Requester, options: ProfilezOptions) -> None:
         # Lazy import: only needed for PROFILEZ.
-        from services.router.system.profile_requests import ProfileRequests, ProfileSpec
+        from services.router.system.profile_requests import ProfileRequests
 
         if self._profiles is None:
             assert self._nursery is not None, "profile requested before start()"
             self._profiles = ProfileRequests(self._nursery, self._respond, log=self._log)
-        self._profiles.start(
-            requester, ProfileSpec(name=options.name, duration_ns=options.duration, as_text=bool(options.debug))
-        )
+        self._profiles.start(requester, options)
 
     def _respond(self, requester: Requester, data: object) -> None:
         self._system_client.publish(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from services.router.monitoring.pages.subsz import SublistInfo, sublist_stats
 from services.shared.config.options.accounts import AccountOptions, SubjectMapping
 from services.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
-from services.shared.engine.views import AccountView
+from services.shared.engine.views import AccountView, PendingRequestView
 from services.shared.identity.jwt_validation import decode_unverified
 from services.shared.subjects.transform import local_filter
 from services.shared.system.requests import RequestOptions
@@ -30,16 +30,6 @@ _LAST_SECOND: Final = 253_402_300_799
 """The end of the year 9999, the latest time that RFC 3339 can express."""
 SERVICE_TYPE: Final = 2
 """The numeric import type that nats-server reports for a response mapping."""
-
-
-class PendingResponse(Struct, frozen=True, kw_only=True):
-    """A response expected on `subject`, to be forwarded to `reply` in the requesting `account`."""
-
-    subject: str
-    account: str
-    reply: str
-    shared: bool
-    latency: ServiceLatency | None = None
 
 
 class LatencyInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -109,19 +99,6 @@ class Accountz(Struct, frozen=True, kw_only=True, omit_defaults=True):
     accounts: list[str] = []
 
 
-def accountz(
-    *, server_id: str, now_ns: int, system_account: str, names: Sequence[str] = (), detail: AccountInfo | None = None
-) -> Accountz:
-    """Render either the list of account names or the details of one account."""
-    return Accountz(
-        server_id=server_id,
-        now=rfc3339(now_ns),
-        system_account=system_account,
-        account_detail=detail,
-        accounts=list(names),
-    )
-
-
 def account_detail(
     view: AccountView,
     *,
@@ -130,7 +107,7 @@ def account_detail(
     now_ns: int,
     options: AccountOptions,
     tracked: Mapping[tuple[str, str], ServiceLatency],
-    requests: Sequence[PendingResponse],
+    requests: Sequence[ImportInfo],
     leafnodes: int = 0,
     jetstream_enabled: bool = False,
 ) -> AccountInfo:
@@ -163,7 +140,7 @@ def account_detail(
         name_tag=name if claims is None else "",
         revoked_user={} if claims is None else _revoked(claims.revocations),
         sublist_stats=sublist_stats(view.sublist),
-        responses={each.subject: _response(each) for each in sorted(requests, key=lambda each: each.subject)},
+        responses={each.to: each for each in sorted(requests, key=lambda each: each.to)},
     )
     if claims is None or not claims.jwt:
         return info
@@ -177,17 +154,19 @@ def account_detail(
     )
 
 
-def _response(request: PendingResponse) -> ImportInfo:
+def pending_response(request: PendingRequestView, *, account: str) -> ImportInfo:
+    """Render a response that is to be forwarded to the requesting `account`."""
+    subject, latency = request.subject.decode(errors="replace"), request.latency
     return ImportInfo(
-        subject=request.reply,
-        account=request.account,
-        to=request.subject,
-        local_subject=request.subject,
+        subject=request.reply.decode(errors="replace"),
+        account=account,
+        to=subject,
+        local_subject=subject,
         type=SERVICE_TYPE,
         invalid=False,
         share=request.shared,
-        tracking=request.latency is not None,
-        latency=_latency(request.latency),
+        tracking=latency is not None,
+        latency=None if latency is None else LatencyInfo(sampling=latency.sampling, results=latency.results.decode()),
     )
 
 

@@ -334,7 +334,7 @@ def connz(
 
 def _subscriptions_of(row: Row, by_cid: Mapping[int, SubscriptionLists], options: ConnzOptions) -> SubscriptionLists:
     if row.closed is not None and (options.subscriptions_detail or options.subscriptions):
-        return render_subscriptions(row.closed.subscription_views, detailed=options.subscriptions_detail)
+        return render_subscriptions(row.closed.subscriptions, detailed=options.subscriptions_detail)
     return by_cid.get(row.view.cid) or SubscriptionLists()
 
 

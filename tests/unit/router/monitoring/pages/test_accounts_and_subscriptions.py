@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.router.monitoring.pages.accountz import account_detail, accountz
+from services.router.monitoring.pages.accountz import Accountz, account_detail
 from services.router.monitoring.pages.accstatz import accstatz
 from services.router.monitoring.pages.gatewayz import Gatewayz
 from services.router.monitoring.pages.leafz import Leafz
@@ -60,9 +60,11 @@ def test_sublist_stats_are_summed() -> None:
 
 
 def test_accountz_matches_recording() -> None:
-    response = returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="$SYS", names=["$G", "$SYS"])
+    response = returning_json(Accountz)(
+        server_id=SERVER_ID, now=rfc3339(NOW), system_account="$SYS", accounts=["$G", "$SYS"]
+    )
     assert differences(response, load_recorded_page("accountz-single")) == []
-    assert "system_account" not in returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="")
+    assert "system_account" not in returning_json(Accountz)(server_id=SERVER_ID, now=rfc3339(NOW), system_account="")
 
 
 def test_account_detail_matches_recording() -> None:
@@ -82,7 +84,9 @@ def test_account_detail_matches_recording() -> None:
     detail = returning_json(account_detail)(
         VIEW, system_account="SYS", updated_ns=NOW, now_ns=NOW, options=options, tracked={}, requests=()
     )
-    response = returning_json(accountz)(server_id=SERVER_ID, now_ns=NOW, system_account="SYS", detail=detail)
+    response = returning_json(Accountz)(
+        server_id=SERVER_ID, now=rfc3339(NOW), system_account="SYS", account_detail=detail
+    )
     ignored = ("account_detail.imports?",)
     assert differences(response, load_recorded_page("accountz-full-APP"), ignore=ignored) == []
     assert detail["mappings"] == load_recorded_page("accountz-full-APP")["account_detail"]["mappings"]
