@@ -113,7 +113,7 @@ class Router:
             unreachable_routes=lambda: self._roles.unreachable_routes(),
             ocsp_cache=lambda: self._ocsp.cache_statistics(),
         )
-        self._system: SystemService = SystemService(plan, core, topology, request_reload=self._request_reload)
+        self._system: SystemService = SystemService(plan, core, topology, nursery, request_reload=self._request_reload)
         self._ocsp: OcspService = OcspService(
             nursery,
             is_first_router=plan.router_number == 1,
@@ -156,7 +156,7 @@ class Router:
             return
         if self._config.directory.operator_mode or self._config.directory.callout is not None:
             self._start_jwt_expiry()
-        self._start_role_links(self._system.start(nursery))
+        self._start_role_links(self._system.start())
         if options.operators.has_dynamic_resolver:
             self._share_accounts()
         if layers.gateways is not None:

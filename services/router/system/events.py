@@ -258,9 +258,7 @@ class SystemEvents:
             return
         if self._heartbeat.allow_send(now_ns):
             with self._boundary:
-                self._system_client.publish(
-                    account=self._account, subject=self._server_subjects.statsz, body=self._source.statistics()
-                )
+                self._publish(self._server_subjects.statsz, self._source.statistics())
 
     def publish_advisory(self, suffix: str, *, kind: str, fields: Mapping[str, object], wall_ns: int) -> None:
         """Publish an event of type `kind` on `$SYS.SERVER.<ID>.<suffix>` at once."""
@@ -283,9 +281,7 @@ class SystemEvents:
 
     def _publish_status(self, subject: bytes) -> None:
         if self._account is not None and self.is_primary:
-            self._system_client.publish(
-                account=self._account, subject=subject, body=encode_json(self._source.server_block())
-            )
+            self._publish(subject, encode_json(self._source.server_block()))
 
     def on_message(self, event: Delivery, *, now_ns: int) -> None:
         """Handle another server's STATSZ, LAMEDUCK or SHUTDOWN event."""

@@ -88,7 +88,13 @@ class SystemService:
     """Owns the router's `$SYS` services. `request_reload` asks the supervisor for a config reload."""
 
     def __init__(
-        self, plan: RolePlan, core: RouterCore, topology: Topology, *, request_reload: Callable[[int], None]
+        self,
+        plan: RolePlan,
+        core: RouterCore,
+        topology: Topology,
+        nursery: trio.Nursery,
+        *,
+        request_reload: Callable[[int], None],
     ) -> None:
         engine, connect_handler, numbers, log = core.engine, core.connect_handler, core.numbers, core.log
         self._system_client = system_client = SystemClient(engine=engine, log=log, options=plan.options.log)
@@ -107,7 +113,7 @@ class SystemService:
         self._numbers = numbers
         self._next_seq = partial(next, itertools.count(1))
         self._endpoints: RouterEndpoints | None = None
-        self._nursery: trio.Nursery | None = None
+        self._nursery = nursery
         self._siblings: Siblings | None = None
         self._profiles: ProfileRequests | None = None
         self._active_options = plan.options, plan.started_ns
@@ -142,21 +148,20 @@ class SystemService:
         )
         self.requests.on_statsz_ping = lambda: self.events.publish_statsz(now_ns=time.monotonic_ns())
 
-    def start(self, nursery: trio.Nursery) -> int:
+    def start(self) -> int:
         """Start serving and return the system account's number.
 
         Without a system account, use an internal one for role links.
         """
-        self._nursery = nursery
         name = self._connect_handler.config.directory.system_account
         number = self._system_number = self._numbers.number(name or NO_SYSTEM_ACCOUNT)
         is_first = self.events.is_primary = self._plan.router_number == 1
         if name is None:
             self._engine.install_account(number)
-        self._start_peer_requests(number, nursery)
+        self._start_peer_requests(number)
         self._internal_errors.start(self._system_client, number, self._log)
         self.long_steps.start(self._system_client, number)
-        nursery.start_soon(self.harms.run, name="refusals")
+        self._nursery.start_soon(self.harms.run, name="refusals")
         if is_first:
             self.requests.listen(number)
         if name is not None:
@@ -168,14 +173,14 @@ class SystemService:
             self.events.leafnode_count = lambda account: self._core.counts.local[account].leafnodes
             self.events.start(number)
             if is_first:
-                nursery.start_soon(self._run_heartbeat, name="system events")
+                self._nursery.start_soon(self._run_heartbeat, name="system events")
         self._serve_accounts()
         self._track_servers(self._accounts)
         self._limits.usage.prepare_for(self._accounts)
         self._listen_for_latency(self._accounts)
         return number
 
-    def _start_peer_requests(self, account: int, nursery: trio.Nursery) -> None:
+    def _start_peer_requests(self, account: int) -> None:
         core, topology, server_id = self._core, self._topology, self._plan.identity.server_id
         self.peers = peers = PeerRequests(
             self._system_client, account=account, server_id=server_id, inbox=f"$SYS._INBOX.{unique_id()}", log=core.log
@@ -187,7 +192,7 @@ class SystemService:
             respond=self._list_connections,
             flush=self.flush,
         )
-        self._limits = AccountLimits(core, peers, surroundings, nursery)
+        self._limits = AccountLimits(core, peers, surroundings, self._nursery)
         layout = NodeLayout(
             is_primary=self.events.is_primary,
             may_have_servers=_may_have_servers(self._plan.options),
@@ -195,7 +200,7 @@ class SystemService:
             leafnodes=topology.leafnodes,
             ask_siblings=self._count_in_siblings,
         )
-        self._subscriber_counts = SubscriberCounts(core, peers, layout, nursery)
+        self._subscriber_counts = SubscriberCounts(core, peers, layout, self._nursery)
 
     def _track_servers(self, accounts: Iterable[str]) -> None:
         """Count other servers' connections once one of `accounts` has a limit, or a resolver can load one that has."""
@@ -280,7 +285,6 @@ class SystemService:
         if self._latency_reporter is None:
             from services.router.system.latency_reporter import LatencyReporter  # Lazy import: rarely used.
 
-            assert self._nursery is not None, "latency measured before start()"
             config = self._connect_handler.config
             self._latency_reporter = LatencyReporter(
                 self._system_client,
@@ -306,7 +310,7 @@ class SystemService:
                 export_account=self._system_number if self._plan.options.fleet.otlp else None,
             )
         self._tracer.handle(event, now_ns=time.time_ns())
-        if self._tracer.is_waiting and not self._is_expiring_traces and self._nursery is not None:
+        if self._tracer.is_waiting and not self._is_expiring_traces:
             self._is_expiring_traces = True
             self._nursery.start_soon(self._expire_traces, self._tracer)
 
@@ -398,7 +402,7 @@ class SystemService:
             self.requests.relay.on_response(event)
         elif is_event(event.tag):
             self.events.on_message(event, now_ns=time.monotonic_ns())
-        elif self._siblings is not None and self._nursery is not None:
+        elif self._siblings is not None:
             self._nursery.start_soon(self.requests.handle_with_siblings, event, self._siblings)
         else:
             self.requests.handle(event)
@@ -445,7 +449,6 @@ class SystemService:
         from services.router.system.profile_requests import ProfileRequests
 
         if self._profiles is None:
-            assert self._nursery is not None, "profile requested before start()"
             self._profiles = ProfileRequests(self._nursery, self._respond, log=self._log)
         self._profiles.start(requester, options)
 
