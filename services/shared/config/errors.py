@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 
@@ -71,6 +73,14 @@ class Diagnostics:
     def add_error(self, message: str, *, at: Position) -> None:
         """Record an error that prevents startup."""
         self._errors.append(f"{at}: {message}")
+
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Record an OptionError that ends the block, so that the next entry is still checked."""
+        try:
+            yield
+        except OptionError as error:
+            self.add_error(error.message, at=error.at)
 
     def warn(self, field: str, reason: str, *, at: Position) -> None:
         """Warn about a field that is accepted but misused."""

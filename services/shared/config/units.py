@@ -113,3 +113,7 @@ def format_float(value: float) -> str:
     if value == int(value) and abs(value) < 1e21:
         return str(int(value))
     return repr(value)
+
+
+def format_bool(value: bool) -> str:
+    return "true" if value else "false"

@@ -16,12 +16,6 @@ from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
 LEAF_PORT: Final = 7422
-_SCHEMES: Final = {
-    "tls": (True, False),
-    "ws": (False, True),
-    "wss": (True, True),
-}
-"""Maps a scheme to (uses TLS, uses WebSocket)."""
 
 
 def is_ip_address(host: str) -> bool:
@@ -77,13 +71,13 @@ def _parse(text: str, *, kind: str) -> RouteUrl:
         parts = urlsplit(text if "://" in text else f"nats://{text}")
         host, port = parts.hostname, parts.port
     except ValueError:
-        raise ValueError(f"error parsing {kind} url [{quote(redact_route_url(text))}]") from None
+        raise ValueError(f"error parsing {kind} url [{quote(redact_url(text))}]") from None
     if not host or port is None:
-        raise ValueError(f"error parsing {kind} url [{quote(redact_route_url(text))}]: expected nats://host:port")
+        raise ValueError(f"error parsing {kind} url [{quote(redact_url(text))}]: expected nats://host:port")
     return RouteUrl(host=host, port=port, user=unquote(parts.username or ""), password=unquote(parts.password or ""))
 
 
-def redact_route_url(text: str) -> str:
+def redact_url(text: str) -> str:
     """Return the URL without credentials."""
     scheme, separator, rest = text.partition("://")
     return f"{scheme}{separator}{rest.rpartition('@')[2]}" if separator else text.rpartition("@")[2]
@@ -114,7 +108,7 @@ class LeafUrl(Struct, frozen=True, kw_only=True):
 def parse_leaf_url(text: str) -> LeafUrl:
     """Parse a URL; scheme and port are optional. Raise ValueError, with credentials redacted, if it is invalid."""
     text = text.strip()
-    failure = f"error parsing leafnode url [{quote(redact_leaf_url(text))}]"
+    failure = f"error parsing leafnode url [{quote(redact_url(text))}]"
     try:
         parts = urlsplit(text if "://" in text else f"nats-leaf://{text}")
         host, port = parts.hostname, parts.port
@@ -122,18 +116,13 @@ def parse_leaf_url(text: str) -> LeafUrl:
         raise ValueError(failure) from None
     if not host:
         raise ValueError(f"{failure}: expected scheme://host:port")
-    tls, websocket = _SCHEMES.get(parts.scheme, (False, False))
+    websocket = parts.scheme in ("ws", "wss")
     return LeafUrl(
         host=host,
-        port=LEAF_PORT if port in (None, 0, -1) else port or LEAF_PORT,
+        port=port or LEAF_PORT,
         user=unquote(parts.username or ""),
         password=None if parts.password is None else unquote(parts.password),
-        tls=tls,
+        tls=parts.scheme in ("tls", "wss"),
         websocket=websocket,
         path=parts.path.rstrip("/") if websocket else "",
     )
-
-
-def redact_leaf_url(text: str) -> str:
-    """Return the URL without credentials."""
-    return redact_route_url(text)

@@ -14,7 +14,7 @@ from services.shared.config.callout_validation import check_callout
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
-from services.shared.config.urls import parse_leaf_url, redact_leaf_url, split_host_port
+from services.shared.config.urls import parse_leaf_url, redact_url, split_host_port
 from services.shared.config.value_validation import check_values
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
@@ -264,8 +264,6 @@ def _check_leaf_accounts(leafnodes: LeafnodesOptions, options: Options) -> None:
 
 def _check_operator_leafnodes(leafnodes: LeafnodesOptions) -> None:
     """Check leafnodes in operator mode: they authenticate with JWTs and name accounts by public key."""
-    from services.shared.identity.nkeys import KeyKind, is_public
-
     if leafnodes.users:
         raise ValidationError("operator mode does not allow specifying users in leafnode config")
     if not all(is_public(remote.account, KeyKind.ACCOUNT) for remote in leafnodes.remotes):
@@ -283,7 +281,7 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
     seen = set()
     for remote in leafnodes.remotes:
         if remote.identity in seen:
-            formatted = " ".join(quote(redact_leaf_url(url)) for url in remote.urls)
+            formatted = " ".join(quote(redact_url(url)) for url in remote.urls)
             raise ValidationError(
                 f"duplicate remote urls=[{formatted}], account={quote(remote.account or _GLOBAL_ACCOUNT)}"
             )
@@ -338,7 +336,7 @@ def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
 def _check_urls(remote: RemoteOptions) -> None:
     """Check that a remote does not mix WebSocket and non-WebSocket URLs."""
     if len({parse_leaf_url(url).websocket for url in remote.urls}) > 1:
-        formatted = " ".join(quote(redact_leaf_url(url)) for url in remote.urls)
+        formatted = " ".join(quote(redact_url(url)) for url in remote.urls)
         raise ValidationError(
             f"remote leaf node configuration cannot have a mix of websocket and non-websocket urls: [{formatted}]"
         )

@@ -20,7 +20,7 @@ from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.listeners import WebsocketOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.config.units import SECOND, format_float
+from services.shared.config.units import SECOND, format_bool, format_float
 from services.shared.config.validation import configured_users
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
@@ -40,11 +40,10 @@ class ReloadRejected(Struct, frozen=True, kw_only=True):
 
 
 class ReloadAccepted(Struct, frozen=True, kw_only=True):
-    """An accepted reload: the new options, the `lines` to log, and the names of the `changed` fields of `Options`."""
+    """An accepted reload: the new options and the `lines` to log."""
 
     options: Options
     lines: tuple[str, ...]
-    changed: frozenset[str]
 
 
 def diff_options(*, old: Options, new: Options) -> ReloadRejected | ReloadAccepted:
@@ -85,11 +84,6 @@ def diff_options(*, old: Options, new: Options) -> ReloadRejected | ReloadAccept
     return ReloadAccepted(
         options=new,
         lines=(*_log_lines(old, new), f"Reloaded server configuration ({new.config_digest})"),
-        changed=frozenset(
-            field_name
-            for field_name in Options.__struct_fields__
-            if field_name != "config_digest" and getattr(old, field_name) != getattr(new, field_name)
-        ),
     )
 
 
@@ -158,12 +152,8 @@ def _keep_random_ports(old: Options, new: Options) -> Options:
 # Options that cannot be reloaded, in the order nats-server checks them.
 
 
-def _format_bool(value: bool) -> str:
-    return "true" if value else "false"
-
-
 def _tls_map(options: Options) -> str:
-    return _format_bool(options.tls is not None and options.tls.verify_and_map)
+    return format_bool(options.tls is not None and options.tls.verify_and_map)
 
 
 def _tls_rate_limit(options: Options) -> str:
@@ -212,17 +202,17 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("ServerName", lambda options: options.server_name),
     ("Host", lambda options: options.host),
     ("Port", lambda options: str(options.port)),
-    ("NoSublistCache", lambda options: _format_bool(options.no_sublist_cache)),
-    ("NoHeaderSupport", lambda options: _format_bool(options.no_header_support)),
+    ("NoSublistCache", lambda options: format_bool(options.no_sublist_cache)),
+    ("NoHeaderSupport", lambda options: format_bool(options.no_header_support)),
     ("MaxSubs", lambda options: str(options.max_subscriptions)),
     ("MaxSubTokens", lambda options: str(options.max_sub_tokens)),
     ("TrustedOperators", _operators),
     ("AccountResolver", _resolver),
     ("SystemAccount", _system_account),
-    ("NoSystemAccount", lambda options: _format_bool(options.no_system_account)),
+    ("NoSystemAccount", lambda options: format_bool(options.no_system_account)),
     ("AuthCallout", lambda options: str(options.authorization.callout or "none")),
-    ("ProxyRequired", lambda options: _format_bool(options.authorization.proxy_required)),
-    ("ProxyProtocol", lambda options: _format_bool(options.proxy_protocol)),
+    ("ProxyRequired", lambda options: format_bool(options.authorization.proxy_required)),
+    ("ProxyProtocol", lambda options: format_bool(options.proxy_protocol)),
     ("HTTPHost", lambda options: options.http_host or options.host),
     ("HTTPPort", lambda options: str(options.http_port)),
     ("HTTPBasePath", lambda options: options.http_base_path),
@@ -231,15 +221,15 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("MaxPending", lambda options: str(options.max_pending_bytes)),
     ("LogSizeLimit", lambda options: str(options.log.log_size_limit_bytes)),
     ("LogMaxFiles", lambda options: str(options.log.log_max_num)),
-    ("TLS", lambda options: _format_bool(options.tls_from_flags)),
+    ("TLS", lambda options: format_bool(options.tls_from_flags)),
     ("TLSMap", _tls_map),
     ("TLSRateLimit", _tls_rate_limit),
-    ("AllowNonTLS", lambda options: _format_bool(options.allow_non_tls)),
+    ("AllowNonTLS", lambda options: format_bool(options.allow_non_tls)),
     ("WriteTimeout", lambda options: "" if options.write_timeout == "default" else options.write_timeout),
     ("MaxClosedClients", lambda options: str(options.max_closed_clients)),
     ("LameDuckDuration", lambda options: format_go_duration(options.lame_duck_duration_ns)),
     ("LameDuckGracePeriod", lambda options: format_go_duration(options.lame_duck_grace_ns)),
-    ("JetStream", lambda options: _format_bool(options.jetstream is not None)),
+    ("JetStream", lambda options: format_bool(options.jetstream is not None)),
     ("JetStreamStoreDir", lambda options: options.store_dir if options.jetstream is not None else ""),
     ("JetStreamDomain", lambda options: options.js_domain.name),
     ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
@@ -247,7 +237,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("FeatureFlags", lambda options: repr(options.feature_flags)),
     ("JetStreamRequestQueueLimit", lambda options: str(_jetstream(options).request_queue_limit)),
     ("JetStreamInfoQueueLimit", lambda options: str(_jetstream(options).info_queue_limit)),
-    ("NoJetStreamStrict", lambda options: _format_bool(not _jetstream(options).strict)),
+    ("NoJetStreamStrict", lambda options: format_bool(not _jetstream(options).strict)),
     ("SyncInterval", lambda options: format_go_duration(_jetstream(options).sync_interval_ns)),
     ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),
     ("StreamMaxBufferedSize", lambda options: str(_jetstream(options).max_buffered_bytes)),
@@ -261,9 +251,9 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet console", lambda options: repr(options.fleet.console)),
     ("fleet otlp", _otlp),
     ("fleet log_format", lambda options: options.fleet.log_format),
-    ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
-    ("fleet stream_sync_intervals", lambda options: _format_bool(options.fleet.stream_sync_intervals)),
-    ("fleet local_reads", lambda options: _format_bool(options.fleet.local_reads)),
+    ("fleet auto_finalize", lambda options: format_bool(options.fleet.auto_finalize)),
+    ("fleet stream_sync_intervals", lambda options: format_bool(options.fleet.stream_sync_intervals)),
+    ("fleet local_reads", lambda options: format_bool(options.fleet.local_reads)),
     ("fleet account_server", _account_server),
     ("fleet data_dir", lambda options: options.fleet.data_dir),
 )
@@ -317,13 +307,13 @@ def _format_websocket(websocket: WebsocketOptions | None) -> str:
         _REDACTED if options.password else "",
         _REDACTED if options.token else "",
         _seconds(options.auth_timeout_ns or 0),
-        _format_bool(options.no_tls),
+        format_bool(options.no_tls),
         "<nil>" if tls is None else "<tls>",
-        _format_bool(tls is not None and tls.verify_and_map),
+        format_bool(tls is not None and tls.verify_and_map),
         f"map[{pins}]",
-        _format_bool(options.same_origin),
+        format_bool(options.same_origin),
         f"[{' '.join(options.allowed_origins)}]",
-        _format_bool(options.compression),
+        format_bool(options.compression),
         format_go_duration(options.handshake_timeout_ns),
         format_go_duration(options.ping_interval_ns),
         f"map[{headers}]",
@@ -400,12 +390,12 @@ def _without_routes(cluster: ClusterOptions | None) -> ClusterOptions:
 _Line = tuple[str, Callable[[Options], str]]
 
 _LOG_LINES: Final[tuple[_Line, ...]] = (
-    ("trace", lambda options: _format_bool(options.log.trace)),
-    ("debug", lambda options: _format_bool(options.log.debug)),
-    ("trace_verbose", lambda options: _format_bool(options.log.trace_verbose)),
-    ("trace_headers", lambda options: _format_bool(options.log.trace_headers)),
-    ("logtime", lambda options: _format_bool(options.log.logtime)),
-    ("logtime_utc", lambda options: _format_bool(options.log.logtime_utc)),
+    ("trace", lambda options: format_bool(options.log.trace)),
+    ("debug", lambda options: format_bool(options.log.debug)),
+    ("trace_verbose", lambda options: format_bool(options.log.trace_verbose)),
+    ("trace_headers", lambda options: format_bool(options.log.trace_headers)),
+    ("logtime", lambda options: format_bool(options.log.logtime)),
+    ("logtime_utc", lambda options: format_bool(options.log.logtime_utc)),
 )
 _LIMIT_LINES: Final[tuple[_Line, ...]] = (
     ("ping_interval", lambda options: format_go_duration(options.ping_interval_ns)),
@@ -418,7 +408,7 @@ _FILE_LINES: Final[tuple[_Line, ...]] = (
     ("pid_file", lambda options: options.pid_file),
     ("ports_file_dir", lambda options: options.ports_file_dir),
     ("log_file", lambda options: options.log.log_file),
-    ("syslog", lambda options: _format_bool(options.log.syslog)),
+    ("syslog", lambda options: format_bool(options.log.syslog)),
     ("remote_syslog", lambda options: options.log.remote_syslog),
 )
 _LATE_LINES: Final[tuple[_Line, ...]] = (
@@ -465,7 +455,7 @@ def _tls_lines(old: TlsOptions | None, new: TlsOptions | None) -> Iterator[str]:
         yield f"Reloaded: {len(set(after.pinned_certs))} pinned_certs"
     first_before, first_after = before.handshake_first_delay_ns, after.handshake_first_delay_ns
     if (first_before is None) != (first_after is None):
-        yield f"Reloaded: Client TLS handshake first: {_format_bool(first_after is not None)}"
+        yield f"Reloaded: Client TLS handshake first: {format_bool(first_after is not None)}"
     if (first_before or 0) != (first_after or 0):
         yield f"Reloaded: Client TLS handshake first fallback delay: {format_go_duration(first_after or 0)}"
 

@@ -11,7 +11,8 @@ from typing import Final
 
 from services.shared.config.options.cluster import CompressionOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-from services.shared.config.urls import redact_leaf_url
+from services.shared.config.units import format_bool
+from services.shared.config.urls import redact_url
 from services.shared.wire.quote import quote
 from services.shared.wire.times import format_go_duration
 
@@ -19,17 +20,13 @@ _NONE: Final = LeafnodesOptions()
 _GLOBAL_ACCOUNT: Final = "$G"
 
 
-def _format_bool(value: bool) -> str:
-    return "true" if value else "false"
-
-
 _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[LeafnodesOptions], str]], ...]] = (
     ("Host", lambda leafnodes: leafnodes.host if leafnodes.port else ""),
     ("Port", lambda leafnodes: str(leafnodes.port)),
     ("Advertise", lambda leafnodes: leafnodes.advertise),
-    ("NoAdvertise", lambda leafnodes: _format_bool(leafnodes.no_advertise)),
+    ("NoAdvertise", lambda leafnodes: format_bool(leafnodes.no_advertise)),
     ("MinVersion", lambda leafnodes: leafnodes.min_version),
-    ("IsolateLeafnodeInterest", lambda leafnodes: _format_bool(leafnodes.isolate)),
+    ("IsolateLeafnodeInterest", lambda leafnodes: format_bool(leafnodes.isolate)),
 )
 
 
@@ -73,7 +70,7 @@ def _auth_options(leafnodes: LeafnodesOptions) -> tuple[object, ...]:
 
 
 def _remote_lines(old: RemoteOptions, new: RemoteOptions | None) -> Iterator[str]:
-    urls = " ".join(quote(redact_leaf_url(url)) for url in old.urls)
+    urls = " ".join(quote(redact_url(url)) for url in old.urls)
     name = f"Reloaded: LeafNode Remote urls=[{urls}], account={quote(old.account or _GLOBAL_ACCOUNT)}"
     if new is None:
         yield f"{name} removed"
@@ -81,7 +78,7 @@ def _remote_lines(old: RemoteOptions, new: RemoteOptions | None) -> Iterator[str
     if old.compression != new.compression:
         yield f"{name} Compression value is: {_format_compression(new.compression)}"
     if old.disabled != new.disabled:
-        yield f"{name} Disabled value is: {_format_bool(new.disabled)}"
+        yield f"{name} Disabled value is: {format_bool(new.disabled)}"
     others = [
         field_name.removesuffix("_ns")
         for field_name in RemoteOptions.__struct_fields__

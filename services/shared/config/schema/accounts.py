@@ -23,7 +23,7 @@ from services.shared.config.schema.rules import (
     go_type,
     read_block,
     table,
-    unknown_field,
+    unknown_field_in,
 )
 from services.shared.config.schema.usage_limits import RATE_RULES, parse_user_usage
 from services.shared.config.syntax.parser import ConfigMap, Value
@@ -45,12 +45,7 @@ def parse_account_trace(entry: Entry) -> AccountTrace | None:
             f"Expected account message trace {quote(entry.key)} to be a string or a map/struct, got {go_type(data)}"
         )
 
-    def unknown(field: Entry) -> None:
-        if not field.value.referenced:
-            raise field.error(
-                f"Unknown field {quote(field.key)} parsing account message trace map/struct {quote(entry.key)}"
-            )
-
+    unknown = unknown_field_in(f"parsing account message trace map/struct {quote(entry.key)}")
     rules = table(("dest", "destination", _destination), ("sampling", "sampling", _sampling))
     fields = read_block(data, rules, entry.context, unknown=unknown)
     if "destination" in fields:
@@ -115,13 +110,11 @@ def _parse_account_map(block: ConfigMap, context: SchemaContext) -> tuple[Accoun
     for name, value in block.items():
         if value.referenced:
             continue  # a variable, such as shared permissions
-        try:
+        with context.diagnostics.collecting():
             if not isinstance(value.data, dict):
                 raise OptionError("Expected map entries for accounts", at=value.at)
             _check_name(name, at=value.at)
             parsed.append(_account(name, value.data, context))
-        except OptionError as error:
-            context.diagnostics.add_error(error.message, at=error.at)
     return tuple(parsed)
 
 
@@ -144,7 +137,7 @@ def _check_name(name: str, *, at: Position) -> None:
 
 
 def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOptions:
-    fields = read_block(block, _RULES, context, unknown=unknown_field)
+    fields = read_block(block, _RULES, context)
     default = fields.pop("default_permissions", None)
     account = apply_fields(AccountOptions(name=name), fields)
     if isinstance(default, Permissions):
@@ -173,13 +166,10 @@ def _users(entry: Entry) -> tuple[UserOptions, ...]:
 def _limits(entry: Entry) -> AccountLimits:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected account limits to be a map/struct, got {format_value(entry.value.data)}")
-    fields: Fields = read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=_unknown_limit)
+    fields = read_block(
+        entry.value.data, _LIMIT_RULES, entry.context, unknown=unknown_field_in("parsing account limits")
+    )
     return apply_fields(AccountLimits(), fields)
-
-
-def _unknown_limit(entry: Entry) -> None:
-    if not entry.value.referenced:
-        raise entry.error(f"Unknown field {quote(entry.key)} parsing account limits")
 
 
 def _limit(entry: Entry) -> int:
@@ -191,11 +181,6 @@ def _jetstream(entry: Entry) -> AccountJetStream | None:
     from services.shared.config.schema.jetstream import parse_account_jetstream
 
     return parse_account_jetstream(entry)
-
-
-def _trace(entry: Entry) -> AccountTrace | None:
-
-    return parse_account_trace(entry)
 
 
 def _exports(entry: Entry) -> Fields:
@@ -216,7 +201,7 @@ _RULES: Final = table(
     ("limits", "limits", _limits),
     ("jetstream", "jetstream", _jetstream),
     ("mappings maps", "mappings", parse_mappings),
-    ("msg_trace trace_dest", "trace", _trace),
+    ("msg_trace trace_dest", "trace", parse_account_trace),
     ("exports", "*", _exports),
     ("imports", "*", _imports),
     ("default_permissions", "default_permissions", parse_permissions),

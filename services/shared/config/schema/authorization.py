@@ -5,6 +5,7 @@ Usernames and nkeys must be unique across the whole file.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,14 +25,16 @@ from services.shared.config.schema.rules import (
     as_map,
     as_string,
     boolean,
+    expect_list,
+    expect_map,
     format_value,
-    go_type,
     last_position,
+    login_timeout,
     read_block,
-    seconds_or_duration,
+    read_record,
     string,
+    string_or_list,
     table,
-    warn_high_timeout,
 )
 from services.shared.config.schema.usage_limits import parse_user_usage
 from services.shared.config.syntax.parser import Value
@@ -49,36 +52,19 @@ def parse_proxies(entry: Entry) -> ProxiesOptions:
 
     Any kind of public nkey is accepted. Entries without a key are rejected later by `validation`.
     """
-    data = entry.value.data
-    if not isinstance(data, dict):
-        raise entry.error(f"expected proxies to be a map/struct, got {go_type(data)}")
-    return apply_fields(ProxiesOptions(), read_block(data, _PROXIES_RULES, entry.context))
+    return read_record(entry, ProxiesOptions(), _PROXIES_RULES, expected="expected proxies to be a map/struct")
 
 
 def _trusted(entry: Entry) -> tuple[str, ...]:
-    data = entry.value.data
-    if not isinstance(data, list):
-        raise entry.error(f"expected proxies' trusted field to be an array, got {go_type(data)}")
     keys: list[str] = []
-    for element in data:
-        try:
-            keys.append(_key_of(element, entry.context))
-        except OptionError as error:
-            entry.context.diagnostics.add_error(error.message, at=error.at)
+    for element in expect_list(entry.value, "expected proxies' trusted field to be an array"):
+        with entry.context.diagnostics.collecting():
+            block = expect_map(element, "expected proxies' trusted entry to be a map/struct")
+            keys.append(str(read_block(block, _ENTRY_RULES, entry.context).get("key", "")))
     return tuple(keys)
 
 
-def _key_of(element: Value, context: SchemaContext) -> str:
-    if not isinstance(element.data, dict):
-        raise OptionError(
-            f"expected proxies' trusted entry to be a map/struct, got {go_type(element.data)}", at=element.at
-        )
-    return str(read_block(element.data, _ENTRY_RULES, context).get("key", ""))
-
-
 def _key(entry: Entry) -> str:
-    from services.shared.identity.nkeys import is_public
-
     key = string(entry)
     if not is_public(key):
         raise entry.error(f"invalid proxy key {quote(key)}")
@@ -120,9 +106,8 @@ def _public_key(entry: Entry, kind: KeyKind, *, expected: str) -> str:
 
 
 def _names(entry: Entry) -> tuple[str, ...]:
-    if not isinstance(entry.value.data, list):
-        raise entry.error(f"Expected {entry.key.lower()} field to be an array, got {go_type(entry.value.data)}")
-    return tuple(as_string(element) for element in entry.value.data)
+    elements = expect_list(entry.value, f"Expected {entry.key.lower()} field to be an array")
+    return tuple(as_string(element) for element in elements)
 
 
 _CALLOUT_RULES: Final = table(
@@ -158,12 +143,10 @@ def parse_users(entry: Entry) -> tuple[UserOptions, ...]:
         raise entry.error(f"Expected users field to be an array, got {format_value(entry.value.data)}")
     parsed: list[UserOptions] = []
     for element in entry.value.data:
-        try:
+        with entry.context.diagnostics.collecting():
             user = _user(element, entry.context)
             if user is not None:
                 parsed.append(user)
-        except OptionError as error:
-            entry.context.diagnostics.add_error(error.message, at=error.at)
     return tuple(parsed)
 
 
@@ -196,52 +179,19 @@ def _user(element: Value, context: SchemaContext) -> UserOptions | None:
         raise OptionError("User entry requires a user", at=at)
     if not user.nkey:
         return user
-    if not _is_user_key(user.nkey):
+    if not is_public(user.nkey, KeyKind.USER):
         raise OptionError("Not a valid public nkey for a user", at=at)
     if user.user or user.password:
         raise OptionError("Nkey users do not take usernames or passwords", at=at)
     return user
 
 
-def _is_user_key(text: str) -> bool:
-    from services.shared.identity.nkeys import KeyKind, is_public
-
-    return is_public(text, KeyKind.USER)
-
-
-def _auth_callout(entry: Entry) -> CalloutOptions:
-
-    return parse_auth_callout(entry)
-
-
-def parse_auth_timeout(entry: Entry) -> int:
-    """Return the auth timeout in nanoseconds."""
-    timeout_ns = seconds_or_duration(entry, block_name="authorization")
-    warn_high_timeout(entry, timeout_ns=timeout_ns)
-    return timeout_ns
-
-
 def _connection_types(entry: Entry) -> tuple[str, ...]:
-    match entry.value.data:
-        case str():
-            names = [entry.value.data]
-        case list():
-            names = [_connection_type(element) for element in entry.value.data]
-        case other:
-            raise entry.error(f"error parsing allowed connection types: unsupported type {go_type(other)}")
-    types = tuple(name.upper() for name in names)
+    types = tuple(name.upper() for name in string_or_list(entry, what="allowed connection types"))
     unknown = [name for name in types if name not in CONNECTION_TYPES]
     if unknown:
         raise entry.error(f"invalid connection types [{' '.join(map(quote, unknown))}]")
     return types
-
-
-def _connection_type(element: Value) -> str:
-    if isinstance(element.data, str):
-        return element.data
-    raise OptionError(
-        f"error parsing allowed connection types: unsupported type in array {go_type(element.data)}", at=element.at
-    )
 
 
 _USER_RULES: Final = table(
@@ -257,9 +207,9 @@ _RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
     ("token", "token", string),
-    ("timeout", "timeout_ns", parse_auth_timeout),
+    ("timeout", "timeout_ns", partial(login_timeout, block_name="authorization")),
     ("users", "users", parse_users),
     ("default_permissions default_permission permissions", "permissions", parse_permissions),
-    ("auth_callout auth_hook", "callout", _auth_callout),
+    ("auth_callout auth_hook", "callout", parse_auth_callout),
     ("proxy_required", "proxy_required", boolean),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.nested_fields import Fields
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions, CompressionOptions
 from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
@@ -15,14 +15,15 @@ from services.shared.config.schema.rules import (
     boolean,
     duration,
     go_type,
-    host_port,
     integer,
+    listen,
     read_block,
+    read_record,
     string,
     table,
     write_timeout,
 )
-from services.shared.config.urls import parse_route_url, redact_route_url
+from services.shared.config.urls import parse_route_url, redact_url
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.times import format_go_duration
 
@@ -31,14 +32,7 @@ POOL_SIZE_MAX: Final = 64
 
 
 def parse_cluster(entry: Entry) -> ClusterOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected map to define cluster, got {go_type(entry.value.data)}")
-    return apply_fields(ClusterOptions(), read_block(entry.value.data, _RULES, entry.context))
-
-
-def _listen(entry: Entry) -> Fields:
-    host, port = host_port(entry)
-    return {"host": host or ClusterOptions().host, "port": port}
+    return read_record(entry, ClusterOptions(), _RULES, expected="Expected map to define cluster")
 
 
 def _name(entry: Entry) -> str:
@@ -110,13 +104,13 @@ def _accounts(entry: Entry) -> tuple[str, ...]:
 
 _RULES: Final = table(
     ("name", "name", _name),
-    ("listen", "*", _listen),
+    ("listen", "*", listen),
     ("host net", "host", string),
     ("port", "port", integer),
     ("cluster_advertise advertise", "advertise", string),
     ("no_advertise", "no_advertise", boolean),
     ("authorization authentication", "*", _authorization),
-    ("routes", "routes", UrlRules("route", parse_route_url, redact_route_url).many),
+    ("routes", "routes", UrlRules("route", parse_route_url, redact_url).many),
     ("connect_retries", "connect_retries", connect_retries),
     ("connect_backoff", "connect_backoff", boolean),
     ("ping_interval", "ping_interval_ns", _ping_interval),

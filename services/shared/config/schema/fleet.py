@@ -26,10 +26,11 @@ from services.shared.config.schema.rules import (
     as_map,
     boolean,
     duration,
-    go_type,
+    expect_map,
     host_port,
     integer,
     read_block,
+    read_record,
     string,
     table,
 )
@@ -45,9 +46,9 @@ SOCKET_PATH_BYTES_MAX: Final = 107
 
 
 def parse_account_server(entry: Entry) -> AccountServerOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected account_server to be a map, got {go_type(entry.value.data)}")
-    return apply_fields(AccountServerOptions(), read_block(entry.value.data, _ACCOUNT_SERVER_RULES, entry.context))
+    return read_record(
+        entry, AccountServerOptions(), _ACCOUNT_SERVER_RULES, expected="Expected account_server to be a map"
+    )
 
 
 def _listen(entry: Entry) -> Fields:
@@ -75,14 +76,7 @@ _ACCOUNT_SERVER_RULES: Final = table(
 
 
 def parse_fleet(entry: Entry) -> FleetOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected fleet to be a map, got {go_type(entry.value.data)}")
-    return apply_fields(FleetOptions(), read_block(entry.value.data, _RULES, entry.context))
-
-
-def _account_server(entry: Entry) -> AccountServerOptions:
-
-    return parse_account_server(entry)
+    return read_record(entry, FleetOptions(), _RULES, expected="Expected fleet to be a map")
 
 
 def _client_token(entry: Entry) -> str:
@@ -127,9 +121,7 @@ def _routers(entry: Entry) -> int:
 
 
 def _role_link(entry: Entry) -> RoleLinkOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected role_link to be a map, got {go_type(entry.value.data)}")
-    link = apply_fields(RoleLinkOptions(), read_block(entry.value.data, _LINK_RULES, entry.context))
+    link = read_record(entry, RoleLinkOptions(), _LINK_RULES, expected="Expected role_link to be a map")
     if link.listen is not None and link.address is None:
         raise entry.error("role_link has listen but no address, which the other roles connect to")
     if not link.token and any(address is not None and not address.path for address in (link.address, link.listen)):
@@ -138,9 +130,7 @@ def _role_link(entry: Entry) -> RoleLinkOptions:
 
 
 def _console(entry: Entry) -> ConsoleOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected console to be a map, got {go_type(entry.value.data)}")
-    console = apply_fields(ConsoleOptions(), read_block(entry.value.data, _CONSOLE_RULES, entry.context))
+    console = read_record(entry, ConsoleOptions(), _CONSOLE_RULES, expected="Expected console to be a map")
     if console.require_login and console.login is False:
         raise entry.error("the console cannot have require_login while its login is off")
     return console
@@ -160,11 +150,10 @@ def _console_server(entry: Entry) -> str:
 
 
 def _otlp(entry: Entry) -> OtlpOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected otlp to be a map, got {go_type(entry.value.data)}")
-    if "endpoint" not in map(str.lower, entry.value.data):
+    block = expect_map(entry.value, "Expected otlp to be a map")
+    if "endpoint" not in map(str.lower, block):
         raise entry.error("otlp needs an endpoint")
-    return apply_fields(OtlpOptions(), read_block(entry.value.data, _OTLP_RULES, entry.context))
+    return apply_fields(OtlpOptions(), read_block(block, _OTLP_RULES, entry.context))
 
 
 def _otlp_endpoint(entry: Entry) -> str:
@@ -263,5 +252,5 @@ _RULES: Final = table(
     ("console", "console", _console),
     ("log_format", "log_format", _log_format),
     ("role_link", "role_link", _role_link),
-    ("account_server", "account_server", _account_server),
+    ("account_server", "account_server", parse_account_server),
 )

@@ -4,38 +4,31 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.cluster import GatewayOptions, RemoteGatewayOptions
 from services.shared.config.schema.links import UrlRules, connect_retries, refuse_client_logins, tls_between_servers
 from services.shared.config.schema.rules import (
     Entry,
-    as_list,
     as_map,
     authorization_timeout,
     boolean,
     duration,
-    go_type,
-    host_port,
+    expect_list,
+    expect_map,
     integer,
+    listen,
     read_block,
+    read_record,
     string,
     table,
     write_timeout,
 )
 from services.shared.config.syntax.parser import Value
-from services.shared.config.urls import parse_gateway_url, redact_route_url
+from services.shared.config.urls import parse_gateway_url, redact_url
 
 
 def parse_gateway(entry: Entry) -> GatewayOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected gateway to be a map, got {go_type(entry.value.data)}")
-    return apply_fields(GatewayOptions(), read_block(entry.value.data, _RULES, entry.context))
-
-
-def _listen(entry: Entry) -> Fields:
-    host, port = host_port(entry)
-    return {"host": host or GatewayOptions().host, "port": port}
+    return read_record(entry, GatewayOptions(), _RULES, expected="Expected gateway to be a map")
 
 
 def _name(entry: Entry) -> str:
@@ -51,22 +44,19 @@ def _authorization(entry: Entry) -> Fields:
 
 
 def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
-    if not isinstance(entry.value.data, list):
-        raise entry.error(f"Expected gateways field to be an array, got {go_type(entry.value.data)}")
-    return tuple(_remote(entry, element) for element in as_list(entry.value))
+    elements = expect_list(entry.value, "Expected gateways field to be an array")
+    return tuple(_remote(entry, element) for element in elements)
 
 
 def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:
-    if not isinstance(element.data, dict):
-        raise OptionError(f"Expected gateway entry to be a map, got {go_type(element.data)}", at=element.at)
-    fields = read_block(element.data, _REMOTE_RULES, entry.context)
+    fields = read_block(expect_map(element, "Expected gateway entry to be a map"), _REMOTE_RULES, entry.context)
     return apply_fields(RemoteGatewayOptions(), fields)
 
 
-_URLS: Final = UrlRules("gateway", parse_gateway_url, redact_route_url)
+_URLS: Final = UrlRules("gateway", parse_gateway_url, redact_url)
 _RULES: Final = table(
     ("name", "name", _name),
-    ("listen", "*", _listen),
+    ("listen", "*", listen),
     ("host net", "host", string),
     ("port", "port", integer),
     ("advertise", "advertise", string),

@@ -27,6 +27,8 @@ from services.shared.config.schema.rules import (
     as_string,
     boolean,
     by_lower_case_key,
+    expect_list,
+    expect_map,
     go_type,
     integer,
     read_block,
@@ -53,16 +55,13 @@ def parse_exports(entry: Entry) -> Fields:
     """Parse `exports` into the `stream_exports` and `service_exports` fields."""
     streams: list[StreamExport] = []
     services: list[ServiceExport] = []
-    for item in _items(entry, "Export"):
-        try:
-            export = _export(_block(item, "Export"), entry.context)
-        except OptionError as error:
-            entry.context.diagnostics.add_error(error.message, at=error.at)
-            continue
-        if isinstance(export, ServiceExport):
-            services.append(export)
-        elif export is not None:
-            streams.append(export)
+    for item in expect_list(entry.value, "Exports should be an array"):
+        with entry.context.diagnostics.collecting():
+            export = _export(expect_map(item, "Export Items should be a map with type entry"), entry.context)
+            if isinstance(export, ServiceExport):
+                services.append(export)
+            elif export is not None:
+                streams.append(export)
     return {"stream_exports": tuple(streams), "service_exports": tuple(services)}
 
 
@@ -70,32 +69,15 @@ def parse_imports(entry: Entry) -> Fields:
     """Parse `imports` into the `stream_imports` and `service_imports` fields."""
     streams: list[StreamImport] = []
     services: dict[tuple[str, str], ServiceImport] = {}
-    for item in _items(entry, "Import"):
-        try:
-            imported = _import(_block(item, "Import"), entry.context)
+    for item in expect_list(entry.value, "Imports should be an array"):
+        with entry.context.diagnostics.collecting():
+            imported = _import(expect_map(item, "Import Items should be a map with type entry"), entry.context)
             if isinstance(imported, ServiceImport):
                 _check_duplicate(imported, services, item)
-        except OptionError as error:
-            entry.context.diagnostics.add_error(error.message, at=error.at)
-            continue
-        if isinstance(imported, ServiceImport):
-            services[imported.account, imported.to] = imported
-        elif imported is not None:
-            streams.append(imported)
+                services[imported.account, imported.to] = imported
+            elif imported is not None:
+                streams.append(imported)
     return {"stream_imports": tuple(streams), "service_imports": tuple(services.values())}
-
-
-def _items(entry: Entry, kind: str) -> list[Value]:
-    data = entry.value.data
-    if not isinstance(data, list):
-        raise entry.error(f"{kind}s should be an array, got {go_type(data)}")
-    return data
-
-
-def _block(item: Value, kind: str) -> ConfigMap:
-    if not isinstance(item.data, dict):
-        raise OptionError(f"{kind} Items should be a map with type entry, got {go_type(item.data)}", at=item.at)
-    return item.data
 
 
 def _values(block: ConfigMap) -> dict[str, Value]:
@@ -221,10 +203,7 @@ def _latency(entry: Entry) -> ServiceLatency:
 def _sampling(value: Value) -> int:
     """Parse a sampling percentage; "headers" becomes 0."""
     match value.data:
-        case bool() | float():
-            message = f"Expected latency sample to be a string or map/struct, got {go_type(value.data)}"
-            raise OptionError(message, at=value.at)
-        case int():
+        case int() if not isinstance(value.data, bool):
             percent = value.data
         case str():
             if value.data.lower() == "headers":
@@ -244,10 +223,8 @@ def _sampling(value: Value) -> int:
 
 def _source(entry: Entry) -> tuple[str, str]:
     """Parse the account and subject of an import."""
-    if not isinstance(entry.value.data, dict):
-        kind = entry.key.capitalize()
-        raise entry.error(f"{kind} entry should be an account map, got {go_type(entry.value.data)}")
-    fields = read_block(entry.value.data, _SOURCE_RULES, entry.context)
+    block = expect_map(entry.value, f"{entry.key.capitalize()} entry should be an account map")
+    fields = read_block(block, _SOURCE_RULES, entry.context)
     account, subject = fields.get("account", ""), fields.get("subject", "")
     if not account or not subject:
         raise entry.error("Expect an account name and a subject")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from types import MappingProxyType
 from typing import Final
 
@@ -13,18 +14,19 @@ from services.shared.config.options.jetstream import BatchLimits, JetStreamLimit
 from services.shared.config.options.node import DomainOptions
 from services.shared.config.schema.rules import (
     Entry,
+    as_map,
     boolean,
     duration,
     format_value,
     go_type,
     integer,
     read_block,
+    read_record,
     store_dir,
     string,
     table,
-    unknown_field,
 )
-from services.shared.config.schema.unsupported import ignored, reject_unsupported
+from services.shared.config.schema.unsupported import ignored, reject_unknown
 from services.shared.wire.quote import quote
 
 _SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}
@@ -37,10 +39,10 @@ _CIPHERS: Final = {"chacha": "chachapoly", "chachapoly": "chachapoly", "aes": "a
 
 def parse_jetstream(entry: Entry) -> Fields:
     """Parse the server's `jetstream` option into top-level fields."""
-    switch = _switch(entry, name="JetStream")
+    switch = _switch(entry)
     if switch is not None:
         return {"jetstream": JetStreamOptions() if switch else None, "jetstream_disabled": not switch}
-    fields = read_block(entry.value.data, _RULES, entry.context, unknown=_unknown)  # type: ignore[arg-type]
+    fields = read_block(as_map(entry.value), _RULES, entry.context, unknown=partial(reject_unknown, "jetstream"))
     top = {"store_dir": fields.pop("store_dir")} if "store_dir" in fields else {}
     enabled = fields.pop("enabled", True)
     domain = DomainOptions(name=str(fields.get("domain", "")), extension_hint=str(fields.pop("extension_hint", "")))
@@ -66,14 +68,14 @@ def parse_default_js_domain(entry: Entry) -> Mapping[str, str]:
 
 def parse_account_jetstream(entry: Entry) -> AccountJetStream | None:
     """Parse an account's JetStream limits. Return None if JetStream is disabled for it."""
-    switch = _switch(entry, name="JetStream")
+    switch = _switch(entry)
     if switch is not None:
         return AccountJetStream() if switch else None
-    fields = read_block(entry.value.data, _ACCOUNT_RULES, entry.context)  # type: ignore[arg-type]
+    fields = read_block(as_map(entry.value), _ACCOUNT_RULES, entry.context)
     return apply_fields(AccountJetStream(), fields)
 
 
-def _switch(entry: Entry, *, name: str) -> bool | None:
+def _switch(entry: Entry) -> bool | None:
     """Parse an enabled/disabled value. Return None if the value is a block."""
     match entry.value.data:
         case bool():
@@ -87,12 +89,7 @@ def _switch(entry: Entry, *, name: str) -> bool | None:
         case dict():
             return None
         case other:
-            raise entry.error(f"Expected map, bool or string to define {name}, got {go_type(other)}")
-
-
-def _unknown(entry: Entry) -> None:
-    reject_unsupported("jetstream", entry)
-    unknown_field(entry)
+            raise entry.error(f"Expected map, bool or string to define JetStream, got {go_type(other)}")
 
 
 def _memory_size(entry: Entry) -> int:
@@ -188,17 +185,11 @@ def _unique_tag(entry: Entry) -> str:
 
 
 def _batch_limits(entry: Entry) -> BatchLimits:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected a map to define batch limits, got {go_type(entry.value.data)}")
-    return apply_fields(BatchLimits(), read_block(entry.value.data, _BATCH_RULES, entry.context, unknown=unknown_field))
+    return read_record(entry, BatchLimits(), _BATCH_RULES, expected="Expected a map to define batch limits")
 
 
 def _limits(entry: Entry) -> JetStreamLimits:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected a map to define JetStreamLimits, got {go_type(entry.value.data)}")
-    return apply_fields(
-        JetStreamLimits(), read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=unknown_field)
-    )
+    return read_record(entry, JetStreamLimits(), _LIMIT_RULES, expected="Expected a map to define JetStreamLimits")
 
 
 _RULES: Final = table(

@@ -19,8 +19,6 @@ _OBJECT_ID: Final = 0x06
 _CONTEXT_0: Final = 0xA0
 _CONTEXT_1: Final = 0xA1
 
-_FIELDS: Final = ("signature", "issuer", "validity", "subject", "key")
-"""What follows the serial number of a certificate."""
 _ALGORITHMS: Final = {
     bytes.fromhex("2a864886f70d010101"): "RSA",
     bytes.fromhex("2a8648ce3d0201"): "EC",
@@ -99,19 +97,19 @@ def _algorithm_of(identifier: bytes) -> str:
     return _ALGORITHMS.get(oid, oid.hex())
 
 
-def _certificate_field(der: bytes, name: str) -> bytes:
+def _public_key_info(der: bytes) -> bytes:
     certificate, _ = _expect(der, 0, _SEQUENCE)
     body, _ = _expect(certificate, 0, _SEQUENCE)
     tag, _, end = _read(body, 0)
     content, offset = _expect(body, end if tag == _CONTEXT_0 else 0, _INTEGER)
-    for _ in range(_FIELDS.index(name) + 1):
+    for _ in ("signature", "issuer", "validity", "subject", "key"):  # These follow the serial number.
         content, offset = _expect(body, offset, _SEQUENCE)
     return content
 
 
 def _certificate_public_key(der: bytes) -> _PublicKey:
     try:
-        key_info = _certificate_field(der, "key")
+        key_info = _public_key_info(der)
         identifier, offset = _expect(key_info, 0, _SEQUENCE)
         bits, _ = _expect(key_info, offset, _BIT_STRING)
         algorithm, material = _algorithm_of(identifier), bits[1:]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -26,22 +27,23 @@ from services.shared.config.schema.rules import (
     as_map,
     boolean,
     duration,
+    expect_list,
+    expect_map,
     format_value,
     go_type,
-    host_port,
     integer,
+    listen,
+    login_timeout,
     read_block,
-    seconds_or_duration,
+    read_record,
     string,
     table,
-    unknown_field,
-    warn_high_timeout,
     write_timeout,
 )
-from services.shared.config.schema.unsupported import reject_unsupported
+from services.shared.config.schema.unsupported import reject_unknown
 from services.shared.config.syntax.parser import Value
 from services.shared.config.units import seconds_to_ns
-from services.shared.config.urls import parse_leaf_url, redact_leaf_url
+from services.shared.config.urls import parse_leaf_url, redact_url
 from services.shared.wire.quote import quote
 
 _VERSION: Final = re.compile(r"([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})(-.*)?")
@@ -49,9 +51,7 @@ _OLDEST_MIN_VERSION: Final = (2, 8, 0)
 
 
 def parse_leafnodes(entry: Entry) -> LeafnodesOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected map to define a leafnode, got {go_type(entry.value.data)}")
-    options = apply_fields(LeafnodesOptions(), read_block(entry.value.data, _RULES, entry.context))
+    options = read_record(entry, LeafnodesOptions(), _RULES, expected="Expected map to define a leafnode")
     return replace(options, remotes=tuple(_with_default_dial(remote, options) for remote in options.remotes))
 
 
@@ -60,20 +60,6 @@ def _with_default_dial(remote: RemoteOptions, options: LeafnodesOptions) -> Remo
     if remote.dial_timeout_ns <= 0:
         return replace(remote, dial_timeout_ns=options.dial_timeout_ns)
     return remote
-
-
-def _unknown_in_proxy(entry: Entry) -> None:
-    _reject_unknown("remote proxy", entry)
-
-
-def _reject_unknown(block: str, entry: Entry) -> None:
-    reject_unsupported(block, entry)
-    unknown_field(entry)
-
-
-def _listen(entry: Entry) -> Fields:
-    host, port = host_port(entry)
-    return {"host": host or LeafnodesOptions().host, "port": port}
 
 
 def _authorization(entry: Entry) -> Fields:
@@ -122,12 +108,6 @@ def _users(entry: Entry) -> tuple[LeafUserOptions, ...]:
     return tuple(users.values())
 
 
-def _timeout(entry: Entry) -> int:
-    timeout_ns = seconds_or_duration(entry, block_name="leafnode authorization")
-    warn_high_timeout(entry, timeout_ns=timeout_ns)
-    return timeout_ns
-
-
 def _min_version(entry: Entry) -> str:
     text = string(entry)
     found = _VERSION.fullmatch(text)
@@ -139,18 +119,14 @@ def _min_version(entry: Entry) -> str:
 
 
 def _remotes(entry: Entry) -> tuple[RemoteOptions, ...]:
-    if not isinstance(entry.value.data, list):
-        raise entry.error(f"Expected remotes field to be an array, got {go_type(entry.value.data)}")
-    return tuple(_remote(element, entry.context) for element in entry.value.data)
+    elements = expect_list(entry.value, "Expected remotes field to be an array")
+    return tuple(_remote(element, entry.context) for element in elements)
 
 
 def _remote(element: Value, context: SchemaContext) -> RemoteOptions:
-    if not isinstance(element.data, dict):
-        raise OptionError(
-            f"Expected remote leafnode entry to be a map/struct, got {go_type(element.data)}", at=element.at
-        )
+    block = expect_map(element, "Expected remote leafnode entry to be a map/struct")
     errors_before = context.diagnostics.error_count
-    remote = apply_fields(RemoteOptions(dial_timeout_ns=0), read_block(element.data, _REMOTE_RULES, context))
+    remote = apply_fields(RemoteOptions(dial_timeout_ns=0), read_block(block, _REMOTE_RULES, context))
     if not remote.urls and context.diagnostics.error_count == errors_before:
         raise OptionError("leafnode remote has no urls", at=element.at)
     if remote.proxy.url and remote.tls is None:
@@ -165,7 +141,7 @@ def _check_tunnel(remote: RemoteOptions, *, at: Value) -> None:
         url = parse_leaf_url(text)
         if url.websocket and url.tls:
             raise OptionError(
-                f"proxy is configured but remote URL {redact_leaf_url(text)} requires TLS and no TLS configuration is "
+                f"proxy is configured but remote URL {redact_url(text)} requires TLS and no TLS configuration is "
                 "provided. When using proxy with TLS endpoints, ensure TLS is properly configured for the leafnode remote",
                 at=at.at,
             )
@@ -182,9 +158,8 @@ def _migrate_delay(entry: Entry) -> int | None:
 
 
 def _proxy(entry: Entry) -> RemoteProxyOptions:
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected proxy to be a map, got {go_type(entry.value.data)}")
-    fields = read_block(entry.value.data, _PROXY_RULES, entry.context, unknown=_unknown_in_proxy)
+    block = expect_map(entry.value, "Expected proxy to be a map")
+    fields = read_block(block, _PROXY_RULES, entry.context, unknown=partial(reject_unknown, "remote proxy"))
     proxy = apply_fields(RemoteProxyOptions(), fields)
     if not proxy.url:
         if proxy != RemoteProxyOptions():
@@ -227,7 +202,7 @@ def _proxy_timeout(entry: Entry) -> int:
 
 
 def _urls(entry: Entry) -> tuple[str, ...]:
-    urls = UrlRules("leafnode", parse_leaf_url, redact_leaf_url)
+    urls = UrlRules("leafnode", parse_leaf_url, redact_url)
     if isinstance(entry.value.data, str):
         return urls.one(entry)
     if not isinstance(entry.value.data, list):
@@ -255,7 +230,7 @@ def _path(entry: Entry) -> str:
 
 
 _RULES: Final = table(
-    ("listen", "*", _listen),
+    ("listen", "*", listen),
     ("host net", "host", string),
     ("port", "port", integer),
     ("advertise leafnode_advertise", "advertise", string),
@@ -277,7 +252,7 @@ _AUTHORIZATION_RULES: Final = table(
     ("user username", "user", string),
     ("password pass", "password", string),
     ("nkey", "nkey", _nkey),
-    ("timeout", "auth_timeout_ns", _timeout),
+    ("timeout", "auth_timeout_ns", partial(login_timeout, block_name="leafnode authorization")),
     ("account", "account", string),
     ("users", "users", _users),
     ("proxy_required", "proxy_required", boolean),

@@ -9,29 +9,25 @@ from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.config.options.listeners import MqttOptions, WebsocketOptions
 from services.shared.config.schema.rules import (
+    DEFAULT_HOST,
     Entry,
     as_map,
     authorization_timeout,
     boolean,
     duration,
     go_type,
-    host_port,
     integer,
+    listen,
     read_block,
+    read_record,
     string,
+    string_or_list,
     table,
 )
 from services.shared.config.schema.tls import parse_tls
-from services.shared.config.syntax.parser import Value
 from services.shared.config.units import DurationError, parse_duration_ns, seconds_to_ns
 
-DEFAULT_HOST: Final = "0.0.0.0"
 _PACKET_IDS: Final = 65_535
-
-
-def listen(entry: Entry) -> Fields:
-    host, port = host_port(entry)
-    return {"host": host or DEFAULT_HOST, "port": port}
 
 
 def listen_host(entry: Entry) -> str:
@@ -59,27 +55,11 @@ _AUTHORIZATION_RULES: Final = table(
 
 def parse_websocket(entry: Entry) -> WebsocketOptions:
     """Parse the block. Port 0 disables the listener."""
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected websocket to be a map, got {go_type(entry.value.data)}")
-    return apply_fields(WebsocketOptions(), read_block(entry.value.data, _RULES, entry.context))
+    return read_record(entry, WebsocketOptions(), _RULES, expected="Expected websocket to be a map")
 
 
 def _allowed_origins(entry: Entry) -> tuple[str, ...]:
-    match entry.value.data:
-        case str():
-            return (entry.value.data,)
-        case list():
-            return tuple(_origin(element) for element in entry.value.data)
-        case other:
-            raise entry.error(f"error parsing allowed origins: unsupported type {go_type(other)}")
-
-
-def _origin(element: Value) -> str:
-    if isinstance(element.data, str):
-        return element.data
-    raise OptionError(
-        f"error parsing allowed origins: unsupported type in array {go_type(element.data)}", at=element.at
-    )
+    return string_or_list(entry, what="allowed origins")
 
 
 def _handshake_timeout(entry: Entry) -> int:
@@ -130,9 +110,7 @@ _RULES: Final = table(
 
 def parse_mqtt(entry: Entry) -> MqttOptions:
     """Parse the block. Port 0 disables MQTT."""
-    if not isinstance(entry.value.data, dict):
-        raise entry.error(f"Expected mqtt to be a map, got {go_type(entry.value.data)}")
-    return apply_fields(MqttOptions(), read_block(entry.value.data, _MQTT_RULES, entry.context))
+    return read_record(entry, MqttOptions(), _MQTT_RULES, expected="Expected mqtt to be a map")
 
 
 def _max_ack_pending(entry: Entry) -> int:

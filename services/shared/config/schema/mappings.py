@@ -8,7 +8,16 @@ from typing import Final
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.accounts import MappingDestination, SubjectMapping
-from services.shared.config.schema.rules import Entry, SchemaContext, as_map, format_value, read_block, string, table
+from services.shared.config.schema.rules import (
+    Entry,
+    SchemaContext,
+    as_map,
+    format_value,
+    read_block,
+    string,
+    table,
+    unknown_field_in,
+)
 from services.shared.config.syntax.parser import Value
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.subjects.transform import WEIGHT_MAX, find_mapping_error, find_transform_error
@@ -21,12 +30,10 @@ def parse_mappings(entry: Entry) -> tuple[SubjectMapping, ...]:
     """Parse a `mappings` block. A source maps to one destination or to several weighted ones."""
     parsed: list[SubjectMapping] = []
     for source, value in as_map(entry.value).items():
-        try:
+        with entry.context.diagnostics.collecting():
             if not is_valid_subject(source):
                 raise entry.error(f"Subject {quote(source)} is not a valid subject")
             parsed.append(_mapping(source, value, entry.context))
-        except OptionError as error:
-            entry.context.diagnostics.add_error(error.message, at=error.at)
     return tuple(parsed)
 
 
@@ -58,16 +65,11 @@ def _mapping(source: str, value: Value, context: SchemaContext) -> SubjectMappin
 def _destination(value: Value, context: SchemaContext) -> MappingDestination:
     if not isinstance(value.data, dict):
         raise OptionError("Expected an entry for the mapping destination", at=value.at)
-    fields = read_block(value.data, _RULES, context, unknown=_unknown)
+    fields = read_block(value.data, _RULES, context, unknown=unknown_field_in("for mapping destination"))
     subject = fields.get("subject", "")
     if "weight" not in fields and "weight" not in {key.lower() for key in value.data}:
         raise OptionError(f"Missing weight for mapping destination {quote(str(subject))}", at=value.at)
     return apply_fields(MappingDestination(subject=""), fields)
-
-
-def _unknown(entry: Entry) -> None:
-    if not entry.value.referenced:
-        raise entry.error(f"Unknown field {quote(entry.key)} for mapping destination")
 
 
 def _weight(entry: Entry) -> int:

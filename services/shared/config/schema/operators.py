@@ -42,16 +42,6 @@ URL: Final = "URL"
 _URL: Final = re.compile(r"URL\((.*)\)", re.IGNORECASE)
 
 
-def parse_full_resolver(entry: Entry) -> ResolverDirectory:
-    return _directory(entry, ResolverDirectory(path=""), _FULL)
-
-
-def parse_cache_resolver(entry: Entry) -> ResolverDirectory:
-    return _directory(
-        entry, ResolverDirectory(path="", limit=DEFAULT_CACHE_LIMIT, is_cache=True, may_delete=True), _CACHE
-    )
-
-
 def _directory(entry: Entry, default: ResolverDirectory, rules: Table) -> ResolverDirectory:
     block = {key: value for key, value in as_map(entry.value).items() if key.lower() != "type"}
     directory = apply_fields(default, read_block(block, rules, entry.context))
@@ -135,9 +125,13 @@ def parse_resolver(entry: Entry) -> Fields:
         kind = kinds[0].value.data if kinds else ""
         data = kind if isinstance(kind, str) else ""
         if data.lower() == "full":
-            return {"operators.resolver": FULL, "operators.directory": parse_full_resolver(entry)}
+            return {
+                "operators.resolver": FULL,
+                "operators.directory": _directory(entry, ResolverDirectory(path=""), _FULL),
+            }
         if data.lower() == "cache":
-            return {"operators.resolver": CACHE, "operators.directory": parse_cache_resolver(entry)}
+            default = ResolverDirectory(path="", limit=DEFAULT_CACHE_LIMIT, is_cache=True, may_delete=True)
+            return {"operators.resolver": CACHE, "operators.directory": _directory(entry, default, _CACHE)}
     if not isinstance(data, str):
         raise entry.error(f"error parsing operator resolver, wrong type {go_type(data)}")
     if data.upper() in ("MEM", MEMORY):

@@ -6,7 +6,16 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.schema.rules import Entry, format_value, go_type, integer, read_block, table, warn_replaced
+from services.shared.config.schema.rules import (
+    Entry,
+    format_value,
+    go_type,
+    integer,
+    read_block,
+    table,
+    unknown_field_in,
+    warn_replaced,
+)
 from services.shared.config.syntax.parser import ConfigMap, Value
 from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.identity.permissions import (
@@ -34,9 +43,7 @@ def parse_subjects(entry: Entry) -> tuple[str, ...]:
     return _subjects(entry.value, queues=False)
 
 
-def _unknown(entry: Entry) -> None:
-    if not entry.value.referenced:
-        raise entry.error(f"Unknown field {quote(entry.key)} parsing permissions")
+_unknown: Final = unknown_field_in("parsing permissions")
 
 
 def _publish(entry: Entry) -> SubjectPermission | None:

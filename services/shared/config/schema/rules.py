@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from services.shared.config.errors import Diagnostics, OptionError, Position
-from services.shared.config.nested_fields import Fields
+from services.shared.config.nested_fields import Fields, Record, apply_fields
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value, describe_replacement, is_same_data
 from services.shared.config.units import (
@@ -26,6 +26,7 @@ from services.shared.config.urls import split_host_port
 from services.shared.wire.quote import quote
 
 _PORT = re.compile(r"[+-]?[0-9]{1,18}")
+DEFAULT_HOST: Final = "0.0.0.0"
 _MULTIPLE_FIELDS: Final = "*"
 _WRITE_TIMEOUTS: Final = ("default", "close", "retry")
 
@@ -81,6 +82,16 @@ def unknown_field(entry: Entry) -> None:
         raise entry.error(f"unknown field {quote(entry.key)}")
 
 
+def unknown_field_in(place: str) -> UnknownFieldHandler:
+    """Like `unknown_field`, for the blocks in which nats-server's message ends with the `place`."""
+
+    def reject(entry: Entry) -> None:
+        if not entry.value.referenced:
+            raise entry.error(f"Unknown field {quote(entry.key)} {place}")
+
+    return reject
+
+
 def read_block(
     block: ConfigMap, rules: Table, context: SchemaContext, *, unknown: UnknownFieldHandler = unknown_field
 ) -> Fields:
@@ -107,6 +118,11 @@ def read_block(
                 warn_replaced(entry, origin.value)
             fields[field], origins[field] = setting, entry
     return fields
+
+
+def read_record(entry: Entry, default: Record, rules: Table, *, expected: str) -> Record:
+    """Return `default` with the fields of the entry's block. `expected` starts the error if it is no block."""
+    return apply_fields(default, read_block(expect_map(entry.value, expected), rules, entry.context))
 
 
 def _states(entry: Entry, setting: object, rules: Table) -> bool:
@@ -171,6 +187,18 @@ def wrong_type(value: Value, expected: str) -> OptionError:
     return OptionError(f"interface conversion: interface {{}} is {go_type(value.data)}, not {expected}", at=value.at)
 
 
+def expect_map(value: Value, expected: str) -> ConfigMap:
+    if isinstance(value.data, dict):
+        return value.data
+    raise OptionError(f"{expected}, got {go_type(value.data)}", at=value.at)
+
+
+def expect_list(value: Value, expected: str) -> list[Value]:
+    if isinstance(value.data, list):
+        return value.data
+    raise OptionError(f"{expected}, got {go_type(value.data)}", at=value.at)
+
+
 # Converters. A type mismatch raises the `wrong_type` error.
 
 
@@ -216,6 +244,19 @@ def integer(entry: Entry) -> int:
 
 def boolean(entry: Entry) -> bool:
     return as_boolean(entry.value)
+
+
+def string_or_list(entry: Entry, *, what: str) -> tuple[str, ...]:
+    """Convert one string or an array of them. `what` names the option in errors."""
+    data = entry.value.data
+    if isinstance(data, str):
+        return (data,)
+    if not isinstance(data, list):
+        raise entry.error(f"error parsing {what}: unsupported type {go_type(data)}")
+    for element in data:
+        if not isinstance(element.data, str):
+            raise OptionError(f"error parsing {what}: unsupported type in array {go_type(element.data)}", at=element.at)
+    return tuple(map(as_string, data))
 
 
 def int32(entry: Entry) -> int:
@@ -269,10 +310,17 @@ def host_port(entry: Entry) -> HostPort:
     return HostPort(host, int(port))
 
 
-def warn_high_timeout(entry: Entry, *, timeout_ns: int) -> None:
-    """Warn about an auth timeout above one minute, which usually indicates an unquoted duration."""
+def listen(entry: Entry) -> Fields:
+    """Convert the `listen` option of a block that binds all interfaces by default."""
+    host, port = host_port(entry)
+    return {"host": host or DEFAULT_HOST, "port": port}
+
+
+def login_timeout(entry: Entry, *, block_name: str) -> int:
+    """Like `seconds_or_duration`, with a warning above one minute, which usually indicates an unquoted duration."""
+    timeout_ns = seconds_or_duration(entry, block_name=block_name)
     if timeout_ns <= 60 * SECOND:
-        return
+        return timeout_ns
     entry.context.diagnostics.warn(
         entry.key.lower(),
         f"timeout of {format_value(entry.value.data)} ({timeout_ns / SECOND:.6f} seconds) is "
@@ -280,6 +328,7 @@ def warn_high_timeout(entry: Entry, *, timeout_ns: int) -> None:
         "60 seconds. possibly caused by unquoted duration; use '1m' instead of 1m, for example",
         at=entry.value.at,
     )
+    return timeout_ns
 
 
 def seconds_or_duration(entry: Entry, *, block_name: str) -> int:

@@ -85,39 +85,37 @@ def parse_tls(entry: Entry, *, between_servers: bool = False) -> TlsOptions:
     """Parse a `tls` block and check its files. Set `between_servers` for cluster and gateway blocks."""
     rules = _RULES | _SERVER_RULES if between_servers else _RULES
     fields = read_block(as_map(entry.value), rules, entry.context, unknown=_unknown)
-    options, conflict = _build(fields)
-    if conflict is not None:
-        raise entry.error(conflict)
+    options = _build(entry, fields)
     try:
         return check_tls_files(options, read_file=entry.context.read_file)
     except TlsFileError as error:
         raise entry.error(str(error)) from None
 
 
-def _build(fields: Fields) -> tuple[TlsOptions, str | None]:
-    """Return the options, and an error message if they conflict."""
+def _build(entry: Entry, fields: Fields) -> TlsOptions:
+    """Return the options, or raise OptionError if they conflict."""
     certificates = fields.pop("certificates", ())
     cert_file, key_file = fields.pop("cert_file", ""), fields.pop("key_file", "")
     insecure_allowed = fields.pop("allow_insecure_cipher_suites", False)
     options = apply_fields(TlsOptions(), fields)
     if isinstance(certificates, tuple) and certificates:
         if cert_file:
-            return options, "error parsing tls config, cannot combine 'cert_file' option with 'certs' option"
+            raise entry.error("error parsing tls config, cannot combine 'cert_file' option with 'certs' option")
         options = apply_fields(options, {"certificates": certificates})
     elif cert_file or key_file:
         if not key_file:
-            return options, "missing 'key_file' in TLS configuration"
+            raise entry.error("missing 'key_file' in TLS configuration")
         if not cert_file:
-            return options, "missing 'cert_file' in TLS configuration"
+            raise entry.error("missing 'cert_file' in TLS configuration")
         pair = TlsCertificate(cert_file=str(cert_file), key_file=str(key_file))
         options = apply_fields(options, {"certificates": (pair,)})
     insecure = [suite for suite in options.cipher_suites if suite in INSECURE_CIPHER_SUITES]
     if insecure and not insecure_allowed:
-        return options, (
+        raise entry.error(
             "insecure cipher suites configured without 'allow_insecure_cipher_suites' option set: "
             f"{', '.join(insecure)}"
         )
-    return options, None
+    return options
 
 
 def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:

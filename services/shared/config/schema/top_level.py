@@ -47,32 +47,6 @@ _LAME_DUCK_MIN_NS: Final = 30 * SECOND
 _SUB_TOKENS_MAX: Final = 255
 
 
-def _verbose(entry: Entry) -> dict[str, object]:
-    verbose = boolean(entry)
-    return {"log.trace_verbose": verbose, "log.trace": verbose}
-
-
-def _headers(entry: Entry) -> dict[str, object]:
-    headers = boolean(entry)
-    return {"log.trace_headers": headers, "log.trace": headers}
-
-
-LOGGING: Final = table(
-    ("debug", "log.debug", boolean),
-    ("trace", "log.trace", boolean),
-    ("trace_verbose", "*", _verbose),
-    ("trace_headers", "*", _headers),
-    ("logtime", "log.logtime", boolean),
-    ("logtime_utc", "log.logtime_utc", boolean),
-    ("log_file logfile", "log.log_file", string),
-    ("log_size_limit logfile_size_limit", "log.log_size_limit_bytes", integer),
-    ("log_max_num logfile_max_num", "log.log_max_num", integer),
-    ("syslog", "log.syslog", boolean),
-    ("remote_syslog", "log.remote_syslog", string),
-    ("max_traced_msg_len", "log.max_traced_msg_len", integer),
-)
-
-
 def build_options(
     config: ConfigMap, *, file: str, read_file: ReadFile, base: Options, read_stored_jwts: ReadStoredJwts
 ) -> tuple[Options, Diagnostics]:
@@ -234,6 +208,16 @@ def _https(entry: Entry) -> Fields:
     return {"http_host": host, "https_port": port}
 
 
+def _verbose(entry: Entry) -> dict[str, object]:
+    verbose = boolean(entry)
+    return {"log.trace_verbose": verbose, "log.trace": verbose}
+
+
+def _headers(entry: Entry) -> dict[str, object]:
+    headers = boolean(entry)
+    return {"log.trace_headers": headers, "log.trace": headers}
+
+
 def _server_name(entry: Entry) -> str:
     name = string(entry)
     if " " in name:
@@ -300,71 +284,80 @@ def _system_account(entry: Entry) -> str:
     return entry.value.data
 
 
-_RULES: Final = {
-    **LOGGING,
-    **table(
-        ("listen", "*", _listen),
-        ("host net", "host", string),
-        ("port", "port", integer),
-        ("client_advertise", "client_advertise", string),
-        ("server_name", "server_name", _server_name),
-        ("server_tags", "server_tags", _server_tags),
-        ("server_metadata", "*", _server_metadata),
-        ("pid_file pidfile", "pid_file", string),
-        ("ports_file_dir", "ports_file_dir", string),
-        ("http", "*", _http),
-        ("https", "*", _https),
-        ("http_port monitor_port", "http_port", integer),
-        ("https_port", "https_port", integer),
-        ("http_base_path", "http_base_path", string),
-        ("prof_port", "profiling_port", integer),
-        ("prof_block_rate", "*", ignored(integer, "there is no block profile")),
-        ("feature_flags", "feature_flags", parse_feature_flags),
-        ("max_connections max_conn", "max_connections", _max_connections),
-        ("max_subscriptions max_subs", "max_subscriptions", integer),
-        ("max_sub_tokens max_subscription_tokens", "max_sub_tokens", _max_sub_tokens),
-        ("max_control_line", "max_control_line_bytes", int32),
-        ("max_payload", "max_payload_bytes", int32),
-        ("max_pending", "max_pending_bytes", integer),
-        ("max_closed_clients", "max_closed_clients", integer),
-        ("ping_interval", "ping_interval_ns", duration),
-        ("ping_max", "ping_max", integer),
-        ("write_deadline", "write_deadline_ns", duration),
-        ("write_timeout", "write_timeout", write_timeout),
-        ("lame_duck_duration", "lame_duck_duration_ns", _lame_duck_duration),
-        ("lame_duck_grace_period", "lame_duck_grace_ns", _lame_duck_grace_period),
-        ("connect_error_reports", "connect_error_reports", integer),
-        ("reconnect_error_reports", "reconnect_error_reports", integer),
-        ("no_fast_producer_stall", "no_fast_producer_stall", boolean),
-        ("proxy_protocol", "proxy_protocol", boolean),
-        ("disable_sublist_cache no_sublist_cache", "no_sublist_cache", boolean),
-        ("no_header_support", "no_header_support", boolean),
-        ("authorization", "authorization", _authorization),
-        ("no_auth_user", "no_auth_user", string),
-        ("default_sentinel", "default_sentinel", string),
-        ("accounts", "accounts", _accounts),
-        ("system_account system", "system_account", _system_account),
-        ("no_system_account no_system no_sys_acc", "no_system_account", boolean),
-        ("operator operators root roots root_operator root_operators", "*", _operators),
-        ("trusted trusted_keys", "operators.bare_keys", _trusted_keys),
-        ("resolver account_resolver accounts_resolver", "*", _resolver),
-        ("resolver_tls", "operators.url_tls", _tls),
-        ("resolver_preload", "operators.preloads", _preloads),
-        ("resolver_pinned_accounts", "operators.pinned", _pinned),
-        ("mappings maps", "mappings", _mappings),
-        ("tls", "tls", _tls),
-        ("ocsp", "ocsp", _ocsp),
-        ("ocsp_cache", "ocsp_cache", _ocsp_cache),
-        ("allow_non_tls", "allow_non_tls", boolean),
-        ("websocket ws", "websocket", _websocket),
-        ("mqtt", "mqtt", _mqtt),
-        ("cluster", "cluster", _cluster),
-        ("proxies", "proxies", _proxies),
-        ("leafnodes leaf", "leafnodes", _leafnodes),
-        ("gateway", "gateway", _gateway),
-        ("jetstream", "*", _jetstream),
-        ("default_js_domain", "default_js_domain", _default_js_domain),
-        ("store_dir storedir", "store_dir", store_dir),
-        ("fleet", "fleet", _fleet),
-    ),
-}
+_RULES: Final = table(
+    ("debug", "log.debug", boolean),
+    ("trace", "log.trace", boolean),
+    ("trace_verbose", "*", _verbose),
+    ("trace_headers", "*", _headers),
+    ("logtime", "log.logtime", boolean),
+    ("logtime_utc", "log.logtime_utc", boolean),
+    ("log_file logfile", "log.log_file", string),
+    ("log_size_limit logfile_size_limit", "log.log_size_limit_bytes", integer),
+    ("log_max_num logfile_max_num", "log.log_max_num", integer),
+    ("syslog", "log.syslog", boolean),
+    ("remote_syslog", "log.remote_syslog", string),
+    ("max_traced_msg_len", "log.max_traced_msg_len", integer),
+    ("listen", "*", _listen),
+    ("host net", "host", string),
+    ("port", "port", integer),
+    ("client_advertise", "client_advertise", string),
+    ("server_name", "server_name", _server_name),
+    ("server_tags", "server_tags", _server_tags),
+    ("server_metadata", "*", _server_metadata),
+    ("pid_file pidfile", "pid_file", string),
+    ("ports_file_dir", "ports_file_dir", string),
+    ("http", "*", _http),
+    ("https", "*", _https),
+    ("http_port monitor_port", "http_port", integer),
+    ("https_port", "https_port", integer),
+    ("http_base_path", "http_base_path", string),
+    ("prof_port", "profiling_port", integer),
+    ("prof_block_rate", "*", ignored(integer, "there is no block profile")),
+    ("feature_flags", "feature_flags", parse_feature_flags),
+    ("max_connections max_conn", "max_connections", _max_connections),
+    ("max_subscriptions max_subs", "max_subscriptions", integer),
+    ("max_sub_tokens max_subscription_tokens", "max_sub_tokens", _max_sub_tokens),
+    ("max_control_line", "max_control_line_bytes", int32),
+    ("max_payload", "max_payload_bytes", int32),
+    ("max_pending", "max_pending_bytes", integer),
+    ("max_closed_clients", "max_closed_clients", integer),
+    ("ping_interval", "ping_interval_ns", duration),
+    ("ping_max", "ping_max", integer),
+    ("write_deadline", "write_deadline_ns", duration),
+    ("write_timeout", "write_timeout", write_timeout),
+    ("lame_duck_duration", "lame_duck_duration_ns", _lame_duck_duration),
+    ("lame_duck_grace_period", "lame_duck_grace_ns", _lame_duck_grace_period),
+    ("connect_error_reports", "connect_error_reports", integer),
+    ("reconnect_error_reports", "reconnect_error_reports", integer),
+    ("no_fast_producer_stall", "no_fast_producer_stall", boolean),
+    ("proxy_protocol", "proxy_protocol", boolean),
+    ("disable_sublist_cache no_sublist_cache", "no_sublist_cache", boolean),
+    ("no_header_support", "no_header_support", boolean),
+    ("authorization", "authorization", _authorization),
+    ("no_auth_user", "no_auth_user", string),
+    ("default_sentinel", "default_sentinel", string),
+    ("accounts", "accounts", _accounts),
+    ("system_account system", "system_account", _system_account),
+    ("no_system_account no_system no_sys_acc", "no_system_account", boolean),
+    ("operator operators root roots root_operator root_operators", "*", _operators),
+    ("trusted trusted_keys", "operators.bare_keys", _trusted_keys),
+    ("resolver account_resolver accounts_resolver", "*", _resolver),
+    ("resolver_tls", "operators.url_tls", _tls),
+    ("resolver_preload", "operators.preloads", _preloads),
+    ("resolver_pinned_accounts", "operators.pinned", _pinned),
+    ("mappings maps", "mappings", _mappings),
+    ("tls", "tls", _tls),
+    ("ocsp", "ocsp", _ocsp),
+    ("ocsp_cache", "ocsp_cache", _ocsp_cache),
+    ("allow_non_tls", "allow_non_tls", boolean),
+    ("websocket ws", "websocket", _websocket),
+    ("mqtt", "mqtt", _mqtt),
+    ("cluster", "cluster", _cluster),
+    ("proxies", "proxies", _proxies),
+    ("leafnodes leaf", "leafnodes", _leafnodes),
+    ("gateway", "gateway", _gateway),
+    ("jetstream", "*", _jetstream),
+    ("default_js_domain", "default_js_domain", _default_js_domain),
+    ("store_dir storedir", "store_dir", store_dir),
+    ("fleet", "fleet", _fleet),
+)

@@ -8,11 +8,11 @@ An ignored option is validated, passes `-t` and logs one warning at startup.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from services.shared.config.nested_fields import Fields
 from services.shared.config.options.node import FeatureFlags
-from services.shared.config.schema.rules import Converter, Entry, go_type
+from services.shared.config.schema.rules import Converter, Entry, go_type, unknown_field
 from services.shared.wire.quote import quote
 
 _RAFT_FLAGS: Final = ("js_raft_delete_range", "js_snapshot_sources")
@@ -46,31 +46,25 @@ def parse_feature_flags(entry: Entry) -> FeatureFlags:
     return FeatureFlags(**flags)
 
 
-class Unsupported(NamedTuple):
-    """Why an option is rejected."""
-
-    reason: str
-
-
-_WINDOWS: Final = "use cert_file and key_file instead of the Windows certificate store"
-
-_JETSTREAM: Final = (("tpm", Unsupported("TPM key storage is not implemented")),)
-_REMOTE_PROXY: Final = (("tls", Unsupported("use a plain http proxy")),)
-_TLS: Final = (("cert_store cert_match_by cert_match cert_match_skip_invalid ca_certs_match", Unsupported(_WINDOWS)),)
-
 UNSUPPORTED: Final = {
-    block: {name: row for names, row in rows for name in names.split()}
-    for block, rows in (
-        ("jetstream", _JETSTREAM),
-        ("tls", _TLS),
-        ("remote proxy", _REMOTE_PROXY),
-    )
+    "jetstream": {"tpm": "TPM key storage is not implemented"},
+    "tls": dict.fromkeys(
+        ("cert_store", "cert_match_by", "cert_match", "cert_match_skip_invalid", "ca_certs_match"),
+        "use cert_file and key_file instead of the Windows certificate store",
+    ),
+    "remote proxy": {"tls": "use a plain http proxy"},
 }
-"""Unsupported options by block and name."""
+"""The reason for each unsupported option, by block and name."""
 
 
 def reject_unsupported(block: str, entry: Entry) -> None:
     """Raise OptionError if the entry is an unsupported option."""
-    row = UNSUPPORTED[block].get(entry.key.lower())
-    if row is not None:
-        raise entry.error(f'option "{entry.key.lower()}" is not supported yet: {row.reason}')
+    reason = UNSUPPORTED[block].get(entry.key.lower())
+    if reason is not None:
+        raise entry.error(f'option "{entry.key.lower()}" is not supported yet: {reason}')
+
+
+def reject_unknown(block: str, entry: Entry) -> None:
+    """Reject a key that the block's table lacks, with the reason if it is an unsupported option."""
+    reject_unsupported(block, entry)
+    unknown_field(entry)

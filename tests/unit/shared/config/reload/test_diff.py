@@ -22,6 +22,14 @@ def _accepted(old: Options, new: Options) -> ReloadAccepted:
     return outcome
 
 
+def _changed(old: Options, new: Options) -> set[str]:
+    """Return the names of the options that an accepted reload changes."""
+    applied = _accepted(old, new).options
+    return {name for name in Options.__struct_fields__ if getattr(old, name) != getattr(applied, name)} - {
+        "config_digest"
+    }
+
+
 def _reason(old: Options, new: Options) -> str:
     outcome = diff_options(old=old, new=new)
     assert isinstance(outcome, ReloadRejected)
@@ -35,13 +43,13 @@ def test_unchanged_config_is_accepted() -> None:
         "Reloaded: accounts",
         "Reloaded server configuration (sha256:0)",
     )
-    assert outcome.changed == frozenset()
+    assert outcome.options == Options(config_digest="sha256:0")
 
 
-def test_result_lists_changed_fields() -> None:
+def test_result_has_the_changed_options() -> None:
     text = "debug: true, max_payload: 5, accounts {A {}}, mappings {a: b}, server_tags: x"
-    outcome = _accepted(options("port: 4222"), options(text))
-    assert outcome.changed == {"log", "max_payload_bytes", "accounts", "mappings", "server_tags"}
+    changed = _changed(options("port: 4222"), options(text))
+    assert changed == {"log", "max_payload_bytes", "accounts", "mappings", "server_tags"}
 
 
 class TestRandomPorts:
@@ -51,7 +59,7 @@ class TestRandomPorts:
         outcome = _accepted(running, new)
         assert (outcome.options.port, outcome.options.http_port) == (40001, 40002)
         assert outcome.options.websocket == running.websocket
-        assert outcome.changed == frozenset()
+        assert outcome.options == running
 
     def test_port_change_is_rejected(self) -> None:
         reason = _reason(Options(port=40001), Options(port=40002))
@@ -99,7 +107,7 @@ def test_renewed_certificates_are_reloaded() -> None:
     )
     outcome = _accepted(old, new)
     assert "Reloaded: tls = enabled" in outcome.lines
-    assert outcome.changed == {"tls", "websocket"}
+    assert _changed(old, new) == {"tls", "websocket"}
 
 
 @pytest.mark.parametrize("secret", ["password", "token"])
@@ -172,7 +180,7 @@ def test_other_cluster_options_can_change() -> None:
         replace(old.cluster, name="D"),
     ):
         outcome = _accepted(old, replace(old, cluster=new))
-        assert "Reloaded: cluster" in outcome.lines and outcome.changed == {"cluster"}
+        assert "Reloaded: cluster" in outcome.lines and _changed(old, outcome.options) == {"cluster"}
 
 
 def test_random_cluster_port_is_unchanged() -> None:
