@@ -78,27 +78,8 @@ _ESCAPES: Final = _escapes()
 
 def _go_float(value: float) -> str:
     """Format a float in its shortest form, using an exponent below 1e-6 and from 1e21 up."""
-    if value == 0:
-        return "-0" if str(value).startswith("-") else "0"
-    digits, exponent = _shortest(value)
-    sign = "-" if value < 0 else ""
-    point = len(digits) + exponent  # Position of the decimal point, relative to the first digit.
-    if not -6 < point <= 21:
-        mantissa = digits[0] + (f".{digits[1:]}" if len(digits) > 1 else "")
-        power = point - 1
-        return f"{sign}{mantissa}e{'-' if power < 0 else '+'}{abs(power)}"
-    if point <= 0:
-        return f"{sign}0.{'0' * -point}{digits}"
-    if point >= len(digits):
-        return f"{sign}{digits}{'0' * (point - len(digits))}"
-    return f"{sign}{digits[:point]}.{digits[point:]}"
+    if value and not 1e-6 <= abs(value) < 1e21:
+        return repr(value).replace("e-0", "e-")
+    from decimal import Decimal  # Imported lazily because few files have a float.
 
-
-def _shortest(value: float) -> tuple[str, int]:
-    """Return the significant digits of `value` and the decimal exponent of the last one."""
-    mantissa, _, exponent = repr(abs(value)).partition("e")
-    whole, _, fraction = mantissa.partition(".")
-    power = int(exponent or "0") - len(fraction)
-    digits = (whole + fraction).lstrip("0")
-    stripped = digits.rstrip("0")
-    return stripped, power + len(digits) - len(stripped)
+    return f"{Decimal(repr(value)).normalize():f}"

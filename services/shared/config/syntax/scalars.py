@@ -57,9 +57,7 @@ def _raw_string(cursor: Cursor, start: int) -> Token:
     if end < 0:
         cursor.advance(cursor.length)
         raise cursor.error("Unexpected EOF.")
-    token = cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end)
-    cursor.pos = end + 1
-    return token
+    return cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end, after=end + 1)
 
 
 def _quoted_string(cursor: Cursor, start: int) -> Token:
@@ -75,9 +73,7 @@ def _quoted_string(cursor: Cursor, start: int) -> Token:
             break
         decoded, pos = _json_escape(cursor, end + 1) or _escape(cursor, end + 1)
         parts.append(decoded)
-    token = cursor.slice_token(TokenKind.STRING, _join(parts), start=start, end=end)
-    cursor.pos = end + 1
-    return token
+    return cursor.slice_token(TokenKind.STRING, _join(parts), start=start, end=end, after=end + 1)
 
 
 def _bare_string(cursor: Cursor, start: int, *, read: int) -> Token:
@@ -95,9 +91,7 @@ def _bare_string(cursor: Cursor, start: int, *, read: int) -> Token:
         parts.append(decoded)
     text = _join(parts)
     if cursor.text[end : end + 1] == "'":
-        token = cursor.slice_token(TokenKind.STRING, text, start=start, end=end)
-        cursor.pos = end + 1
-        return token
+        return cursor.slice_token(TokenKind.STRING, text, start=start, end=end, after=end + 1)
     if not escaped and text.lower() in _BOOLEANS:
         return cursor.slice_token(TokenKind.BOOLEAN, text, start=start, end=end)
     if not escaped and text == "null":
@@ -159,9 +153,7 @@ def _block(cursor: Cursor, start: int) -> Token:
         cursor.advance(cursor.length)
         raise cursor.error("Unexpected EOF processing block.")
     end = match.start() + 1
-    token = cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end)
-    cursor.pos = end + 1
-    return token
+    return cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end, after=end + 1)
 
 
 # Numbers, dates and strings that start with a digit.
