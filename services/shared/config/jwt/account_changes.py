@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -28,22 +26,14 @@ class AccountChanges(Struct, frozen=True, kw_only=True):
 class AccountTable:
     """A node's options, with its accounts indexed by name."""
 
-    __slots__ = ("_by_name", "_options")
+    __slots__ = ("by_name", "options")
 
     def __init__(self, options: Options) -> None:
-        self._options = options
-        self._by_name = {account.name: account for account in options.accounts}
-
-    @property
-    def options(self) -> Options:
-        return self._options
-
-    @property
-    def by_name(self) -> Mapping[str, AccountOptions]:
-        return self._by_name
+        self.options = options
+        self.by_name = {account.name: account for account in options.accounts}
 
     def apply(self, changes: AccountChanges) -> None:
         for name in changes.removed:
-            self._by_name.pop(name, None)
-        self._by_name.update((account.name, account) for account in changes.accounts)
-        self._options = replace(self._options, accounts=tuple(self._by_name.values()))
+            self.by_name.pop(name, None)
+        self.by_name.update((account.name, account) for account in changes.accounts)
+        self.options = replace(self.options, accounts=tuple(self.by_name.values()))

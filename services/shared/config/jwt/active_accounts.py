@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -92,14 +92,22 @@ def find_exporters(accounts: Iterable[AccountOptions]) -> set[str]:
 
 def find_active_accounts(tokens: Mapping[str, str], requested: Iterable[str]) -> set[str]:
     """Return the accounts in `tokens` that must be loaded, given the `requested` ones."""
-    active: set[str] = set()
-    pending = [*requested, *(account for account, token in tokens.items() if summarize_account(token).has_streams)]
+
+    def exporters(account: str) -> Iterable[str]:
+        return summarize_account(tokens[account]).imports_from if account in tokens else ()
+
+    with_streams = (account for account, token in tokens.items() if summarize_account(token).has_streams)
+    return find_reachable((*requested, *with_streams), exporters).intersection(tokens)
+
+
+def find_reachable(start: Iterable[str], neighbors: Callable[[str], Iterable[str]]) -> set[str]:
+    """Return the accounts in `start` and those to which `neighbors` leads from them, directly or not."""
+    found, pending = set[str](), list(start)
     while pending:
-        account = pending.pop()
-        if account not in active and account in tokens:
-            active.add(account)
-            pending += summarize_account(tokens[account]).imports_from
-    return active
+        if (name := pending.pop()) not in found:
+            found.add(name)
+            pending += neighbors(name)
+    return found
 
 
 def accounts_named_by_links(options: Options) -> list[str]:

@@ -7,13 +7,13 @@ exporters, whose only possible change is the list of importers of a private expo
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
-from services.shared.config.jwt.active_accounts import cache_parsed, find_exporters, parse_account_jwt
+from services.shared.config.jwt.active_accounts import cache_parsed, find_exporters, find_reachable, parse_account_jwt
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import Export
@@ -50,7 +50,7 @@ class LoadedAccounts:
         for account in parsed:
             cache_parsed(account)
         loaded = self._table.by_name
-        affected = _reachable(tokens, lambda name: self._importers.get(name, ()))
+        affected = find_reachable(tokens, lambda name: self._importers.get(name, ()))
         validated = self._validate(affected, tokens)
         for name in validated:
             if name not in self._positions:
@@ -81,7 +81,7 @@ class LoadedAccounts:
             before = find_exporters([loaded[name]] if name in loaded else [])
             return before.union(_exporters_in_jwt(tokens[name])) if name in tokens else before
 
-        needed = _reachable((*affected, options.system_account), exporters)
+        needed = find_reachable((*affected, options.system_account), exporters)
         names = sorted((name for name in needed if name in loaded), key=self._positions.__getitem__)
         subset = replace(options, accounts=tuple(loaded[name] for name in names))
         return {account.name: account for account in with_changed_accounts(subset, tokens).accounts}
@@ -127,12 +127,3 @@ def _exporters_in_jwt(token: str) -> Iterable[str]:
         return find_exporters([parse_account_jwt(token)])
     except ClaimsError:
         return ()
-
-
-def _reachable(start: Iterable[str], neighbors: Callable[[str], Iterable[str]]) -> set[str]:
-    found, pending = set[str](), list(start)
-    while pending:
-        if (name := pending.pop()) not in found:
-            found.add(name)
-            pending += neighbors(name)
-    return found

@@ -52,8 +52,7 @@ def with_pushed_accounts(options: Options, read_stored_jwts: ReadStoredJwts) -> 
     except OSError as error:
         raise FileError(f"dir needs to point to an accessible directory: {describe_os_error(error, path)}") from error
     # Only a full resolver is authoritative about deleted accounts.
-    is_full = operators.directory is not None and not operators.directory.is_cache
-    tokens = stored.tokens if is_full else {**stored.active, **stored.tokens}
+    tokens = stored.tokens if operators.is_full else {**stored.active, **stored.tokens}
     requested = {*stored.active, *known, *find_exporters(known.values()), *accounts_named_by_links(options)}
     needed = find_active_accounts(tokens, requested)
     for account in _parse_supported(tokens[name] for name in needed):
