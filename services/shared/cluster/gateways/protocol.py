@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from services.shared.cluster.links.handshake import ServerConnect
 from services.shared.cluster.routes.protocol import (
     SERVER_PROTOCOL,
     TRACING_PROTOCOL,
@@ -20,7 +21,6 @@ from services.shared.cluster.routes.protocol import (
     render_connect,
 )
 from services.shared.config.urls import join_host_port
-from services.shared.telemetry.redaction import repr_without
 
 GOSSIP: Final = 1
 ALL_INTEREST_STARTS: Final = 2
@@ -81,16 +81,6 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     is_lame_duck: bool = False
 
 
-class GatewayConnect(Struct, frozen=True, kw_only=True):
-    """A remote gateway's CONNECT."""
-
-    gateway: str
-    user: str
-    password: str
-
-    __repr__ = repr_without("password")
-
-
 def parse_gateway_info(text: bytes) -> GatewayInfo:
     """Parse the JSON of an INFO line, or raise MalformedLineError."""
     return read_gateway_info(json_object(text))
@@ -118,10 +108,10 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
     )
 
 
-def parse_gateway_connect(text: bytes) -> GatewayConnect:
+def parse_gateway_connect(text: bytes) -> ServerConnect:
     """Parse the JSON of a CONNECT line, or raise MalformedLineError."""
     reader = FieldReader(json_object(text))
-    return GatewayConnect(gateway=reader.string("gateway"), user=reader.string("user"), password=reader.string("pass"))
+    return ServerConnect(gateway=reader.string("gateway"), user=reader.string("user"), password=reader.string("pass"))
 
 
 def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
@@ -156,7 +146,15 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
 
 def connect_line(local: LocalGateway, *, user: str, password: str) -> bytes:
     """Encode this server's CONNECT."""
-    return render_connect(local, user=user, password=password, echo=False, extra={"gateway": local.name})
+    return render_connect(
+        server_id=local.server_id,
+        headers=local.headers,
+        tls=local.tls,
+        user=user,
+        password=password,
+        echo=False,
+        extra={"gateway": local.name},
+    )
 
 
 def render_gossip(local: LocalGateway, name: str, urls: tuple[str, ...], *, within_cluster: bool) -> bytes:

@@ -20,13 +20,14 @@ from services.shared.cluster.gateways.protocol import (
     GOSSIP,
     URL_CHARS_MAX,
     URLS_MAX,
-    GatewayConnect,
     GatewayInfo,
     LocalGateway,
     connect_line,
     render_gossip,
     render_info,
 )
+from services.shared.cluster.links.handshake import ServerConnect
+from services.shared.cluster.routes.mesh import SendLine
 from services.shared.cluster.routes.pool import Rejection
 from services.shared.config.urls import is_ip_address, parse_gateway_url
 from services.shared.wire.close_reasons import CloseReason
@@ -48,13 +49,6 @@ class Connection(Struct, frozen=True, kw_only=True):
     info: GatewayInfo
     ip: str
     port: int
-
-
-class SendLine(Struct, frozen=True, kw_only=True):
-    """Send a protocol line over a gateway or route connection."""
-
-    cid: int
-    line: bytes
 
 
 class Solicit(Struct, frozen=True, kw_only=True):
@@ -200,7 +194,7 @@ class RemoteClusters:
             return Rejection(reason=CloseReason.DUPLICATE_ROUTE, duplicate_of=expected)
         return None
 
-    def validate_connect(self, connect: GatewayConnect) -> Rejection | None:
+    def validate_connect(self, connect: ServerConnect) -> Rejection | None:
         """Check the CONNECT of an inbound connection."""
         if not connect.gateway:
             return Rejection(reason=CloseReason.INCORRECT_PORT, text="attempted to connect to gateway port")

@@ -22,7 +22,6 @@ from services.shared.cluster.gateways.remote_clusters import (
     Connection,
     Reject,
     RemoteClusters,
-    SendLine,
     Solicit,
     SwitchInterestMode,
 )
@@ -38,6 +37,7 @@ from services.shared.cluster.links.handshake_io import (
 )
 from services.shared.cluster.links.tls import LinkTls
 from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Failed
+from services.shared.cluster.routes.mesh import SendLine
 from services.shared.cluster.routes.peer import Peer
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.cluster import GatewayOptions

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Generic, Protocol, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -22,13 +22,14 @@ class Credentials(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("password", "alternate_password")
 
 
-class HasCredentials(Protocol):
-    """The CONNECT of a route or gateway."""
+class ServerConnect(Struct, frozen=True, kw_only=True):
+    """The CONNECT of a route or gateway. `gateway` is the cluster name that a gateway sends."""
 
-    @property
-    def user(self) -> str: ...
-    @property
-    def password(self) -> str: ...
+    gateway: str
+    user: str
+    password: str
+
+    __repr__ = repr_without("password")
 
 
 class StartTls(Struct, frozen=True, kw_only=True):
@@ -85,7 +86,7 @@ class Handshake(ABC, Generic[_Outcome]):
         """Learn the S2 mode that is in use."""
 
 
-def check_credentials(expected: Credentials, connect: HasCredentials) -> bool | CheckPassword:
+def check_credentials(expected: Credentials, connect: ServerConnect) -> bool | CheckPassword:
     """Check the credentials in CONNECT. Return `CheckPassword` if a bcrypt check is needed."""
     if not expected.user:
         return True

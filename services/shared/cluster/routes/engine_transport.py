@@ -79,7 +79,7 @@ def route_timeouts(cluster: ClusterOptions) -> TimeoutOverrides:
 
 
 class EngineRouteTransport:
-    """Implements `RouteTransport` on the engine."""
+    """Gives established routes to the engine, which owns them from then on."""
 
     __slots__ = (
         "_compiled_permissions",
@@ -119,9 +119,14 @@ class EngineRouteTransport:
                 self._engine.set_peer_permissions(cid, self._compiled_permissions)
 
     def next_cid(self) -> int:
+        """Allocate a connection ID."""
         return self._engine.next_cid()
 
     def hand_over(self, fd: int, layers: Layers, key: RouteKey | None, peer: Peer, *, headers: bool) -> None:
+        """Take ownership of a route's socket and transport layers.
+
+        The route carries the accounts selected by `key`, or all accounts if it is None.
+        """
         account = key.account if key is not None else ""
         handover = Admission(
             cid=peer.cid,
@@ -153,23 +158,30 @@ class EngineRouteTransport:
         return reply_hash(server_id)
 
     def send_line(self, cid: int, line: bytes) -> None:
+        """Send a protocol line."""
         self._engine.send_to_peer(cid, line)
 
     def forget_interest(self, cid: int, account: str) -> None:
+        """Clear the peer's interest in `account` on this route."""
         self._engine.remove_remote_interest(cid, account)
 
     def resend_interest(self, cid: int) -> None:
+        """Resend local subscription interest to the peer."""
         self._engine.resend_interest(cid)
 
     def set_compression(self, cids: Sequence[int], compression: CompressionOptions) -> None:
+        """Change the compression level of compressed routes."""
         if is_s2_mode(compression.mode):
             self._engine.set_compression(cids, compression.mode, compression.rtt_thresholds_ns)
 
     def close(self, cid: int, reason: CloseReason, text: str | None = None) -> None:
+        """Close a route, first sending `text` as `-ERR` if set. `RouteService.on_closed` is called afterwards."""
         self._engine.close(cid, reason, text)
 
     def last_received_ns(self, cid: int) -> int:
+        """Return when the route last received data, on the transport's clock, or 0 if it is closed."""
         return next((view.last_in_ns for view in self._engine.routes() if view.cid == cid), 0)
 
     def resume_reading(self, cid: int) -> None:
+        """Resume reading after an INFO has been handled."""
         self._engine.resume_peer(cid)

@@ -11,7 +11,8 @@ INFO registers the route.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from abc import abstractmethod
+from typing import Final, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -20,6 +21,7 @@ from services.shared.cluster.links.handshake import (
     CheckPassword,
     Credentials,
     Handshake,
+    ServerConnect,
     StartCompression,
     check_credentials,
 )
@@ -39,6 +41,10 @@ from services.shared.wire.close_reasons import CloseReason
 _ROUTE_OPS: Final = frozenset(
     (b"RS+", b"RS-", b"RMSG", b"HMSG", b"LS+", b"LS-", b"LMSG", b"PING", b"PONG", b"INFO", b"+OK")
 )
+
+
+_Connect = TypeVar("_Connect", bound=ServerConnect)
+_Established = TypeVar("_Established")
 
 
 class Established(Struct, frozen=True, kw_only=True):
@@ -91,6 +97,18 @@ def reject_unauthorized() -> Failed:
     return reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
 
 
+def peer_error(kind: str, argument: bytes) -> Failed:
+    """Convert the peer's -ERR to a failure."""
+    return reject(CloseReason.PARSE_ERROR, f"{kind} Error {argument.decode(errors='replace')[:256]}")
+
+
+def check_line_length(lines: LineBuffer) -> Failed | None:
+    if not lines.is_too_long:
+        return None
+    text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
+    return reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
+
+
 class OutboundHandshake(Handshake[Outcome]):
     """The dialing side of a handshake. The caller sends and clears `output`, and must call `release` at the end.
 
@@ -102,10 +120,10 @@ class OutboundHandshake(Handshake[Outcome]):
         "_credentials",
         "_expected",
         "_gossip_mode",
-        "_info",
         "_key",
         "_lines",
         "_mesh",
+        "info",
     )
 
     def __init__(
@@ -117,19 +135,15 @@ class OutboundHandshake(Handshake[Outcome]):
         self._credentials = credentials
         self._gossip_mode = gossip_mode
         self._lines = LineBuffer()
-        self._info: RouteInfo | None = None
+        self.info: RouteInfo | None = None
+        """The peer's INFO, once it has been validated."""
         self._compression: str | None = None
         self.output = b""
 
-    @property
-    def info(self) -> RouteInfo | None:
-        """The peer's INFO, once it has been validated."""
-        return self._info
-
     def release(self) -> None:
         """Release the route key claimed by this handshake."""
-        if self._info is not None and self._key is not None:
-            self._mesh.release(self._info.server_id, self._key)
+        if self.info is not None and self._key is not None:
+            self._mesh.release(self.info.server_id, self._key)
 
     def receive(self, data: bytes) -> Step:
         """Process input and return the next step."""
@@ -142,19 +156,18 @@ class OutboundHandshake(Handshake[Outcome]):
                 break
             verb, argument = line
             if verb == b"-ERR":
-                text = argument.decode(errors="replace")
-                return reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
-            if self._info is not None:
+                return peer_error("Route", argument)
+            if self.info is not None:
                 return self._handle_accepted(verb, before)
             if verb != b"INFO":
                 return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
             step = self._handle_info(argument)
             if step is not None:
                 return step
-        if self._info is not None and lines.received and not lines.received.startswith((b"-", b"I", b"i")):
+        if self.info is not None and lines.received and not lines.received.startswith((b"-", b"I", b"i")):
             # A partial line that is neither -ERR nor INFO must be route traffic.
             return self._finish(lines.received)
-        return _too_long() if lines.is_too_long else None
+        return check_line_length(lines)
 
     def _handle_info(self, argument: bytes) -> Failed | StartCompression | None:
         try:
@@ -187,7 +200,7 @@ class OutboundHandshake(Handshake[Outcome]):
         key = self._mesh.claim(info, requested=self._expected[1] if self._expected is not None else None)
         if isinstance(key, Rejection):
             return Failed(rejection=key, text=key.reason.text)
-        self._info, self._key = info, key
+        self.info, self._key = info, key
         info_line = self._mesh.info_line(gossip_mode=self._gossip_mode, compression=compression, key=key)
         self.output += connect + info_line + b"PING\r\n"
         return None
@@ -198,74 +211,71 @@ class OutboundHandshake(Handshake[Outcome]):
         return self._finish(rest)
 
     def _finish(self, rest: bytes) -> Outcome:
-        assert self._info is not None and self._key is not None, "the peer's INFO must have been received"
+        assert self.info is not None and self._key is not None, "the peer's INFO must have been received"
         # The peer may have connected to this server in the meantime.
-        rejection = self._mesh.check_duplicate(self._info, self._key)
+        rejection = self._mesh.check_duplicate(self.info, self._key)
         if rejection is not None:
             return Failed(rejection=rejection, text=rejection.reason.text)
         return Established(
-            info=self._info,
+            info=self.info,
             key=self._key,
-            headers=self._info.headers,
+            headers=self.info.headers,
             rest=rest,
             compression=self._compression or OFF,
         )
 
 
-class InboundHandshake(Handshake[Outcome]):
-    """The accepting side of a handshake. `output` initially holds this server's INFO.
+class AcceptingHandshake(Handshake[_Established | Failed], Generic[_Connect, _Established]):
+    """The accepting side of a route or gateway handshake. `output` initially holds this server's INFO.
 
     `cert_authorized` is the result of certificate authentication, or None to check credentials instead.
     """
 
-    __slots__ = (
-        "_cert_authorized",
-        "_compression",
-        "_connect",
-        "_expected",
-        "_lines",
-        "_mesh",
-        "_pending_connect",
-    )
+    __slots__ = ("_cert_authorized", "_connect", "_expected", "_kind", "_lines", "_pending_connect")
 
-    def __init__(self, mesh: Mesh, *, expected: Credentials, cert_authorized: bool | None = None) -> None:
-        self._mesh = mesh
+    def __init__(self, kind: str, info_line: bytes, *, expected: Credentials, cert_authorized: bool | None) -> None:
+        self._kind = kind
         self._expected = expected
         self._cert_authorized = cert_authorized
         self._lines = LineBuffer()
-        self._connect: RouteConnect | None = None
-        self._pending_connect: RouteConnect | None = None
-        self._compression = ""
-        self.output = mesh.info_line()
+        self._connect: _Connect | None = None
+        self._pending_connect: _Connect | None = None
+        self.output = info_line
 
-    def receive(self, data: bytes) -> Step:
+    def receive(self, data: bytes) -> _Established | Failed | StartCompression | CheckPassword | None:
         """Process input and return the next step."""
-        lines = self._lines
-        lines.received += data
-        while (line := lines.next()) is not None:
+        self._lines.received += data
+        while (line := self._lines.next()) is not None:
             verb, argument = line
-            step: Step
-            if self._connect is None:
-                step = self._authenticate(verb, argument)
-            else:
-                step = self._handle_info(self._connect, verb, argument)
+            try:
+                step = self._handle_line(verb, argument)
+            except MalformedLineError as error:
+                return reject(CloseReason.PROTOCOL_VIOLATION, f"{verb.decode()}: {error}")
             if step is not None:
                 return step
-        return _too_long() if lines.is_too_long else None
+        return check_line_length(self._lines)
 
-    def _authenticate(self, verb: bytes, argument: bytes) -> Outcome | CheckPassword | None:
-        if verb != b"CONNECT":
-            return reject_unauthorized()
-        try:
-            connect = parse_connect(argument)
-        except MalformedLineError as error:
-            return reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
-        if connect.lang:
-            text = "attempted to connect to route port"
-            return reject(CloseReason.INCORRECT_PORT, text, err=text)
-        if connect.gateway:
-            text = f'Rejecting connection from gateway "{connect.gateway}" on the Route port'
-            return reject(CloseReason.WRONG_GATEWAY, text, err=text)
+    def on_password_checked(self, matches: bool) -> _Established | Failed | StartCompression | CheckPassword | None:
+        """Resume the handshake with the result of a bcrypt check."""
+        connect, self._pending_connect = self._pending_connect, None
+        assert connect is not None, "no password check is pending"
+        return (self._accept_connect(connect) if matches else reject_unauthorized()) or self.receive(b"")
+
+    def _handle_line(
+        self, verb: bytes, argument: bytes
+    ) -> _Established | Failed | StartCompression | CheckPassword | None:
+        if self._connect is None:
+            return self._authenticate(verb, argument)
+        if verb[:4] in (b"PING", b"PONG"):
+            self.output += b"PONG\r\n" if verb[:4] == b"PING" else b""
+            return None
+        if verb == b"-ERR":
+            return peer_error(self._kind, argument)
+        if verb != b"INFO":
+            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+        return self._handle_info(self._connect, argument)
+
+    def _check_credentials(self, connect: _Connect) -> Failed | CheckPassword | None:
         authorized = (
             self._cert_authorized if self._cert_authorized is not None else check_credentials(self._expected, connect)
         )
@@ -274,32 +284,49 @@ class InboundHandshake(Handshake[Outcome]):
             return authorized
         return self._accept_connect(connect) if authorized else reject_unauthorized()
 
-    def on_password_checked(self, matches: bool) -> Step:
-        """Resume the handshake with the result of a bcrypt check."""
-        connect, self._pending_connect = self._pending_connect, None
-        assert connect is not None, "no password check is pending"
-        return (self._accept_connect(connect) if matches else reject_unauthorized()) or self.receive(b"")
-
-    def _accept_connect(self, connect: RouteConnect) -> Outcome | None:
-        rejection = self._mesh.negotiate_cluster_name(connect.cluster, dynamic=connect.cluster_dynamic, solicited=False)
-        if rejection is not None:
-            return Failed(rejection=rejection, text=rejection.text)
+    def _accept_connect(self, connect: _Connect) -> Failed | None:
         self._connect = connect
         return None
 
-    def _handle_info(self, connect: RouteConnect, verb: bytes, argument: bytes) -> Step:
-        if verb[:4] in (b"PING", b"PONG"):
-            self.output += b"PONG\r\n" if verb[:4] == b"PING" else b""
-            return None
-        if verb == b"-ERR":
-            text = argument.decode(errors="replace")
-            return reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
-        if verb != b"INFO":
-            return reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
-        try:
-            info = parse_info(argument)
-        except MalformedLineError as error:
-            return reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+    @abstractmethod
+    def _authenticate(self, verb: bytes, argument: bytes) -> Failed | CheckPassword | None:
+        """Pass a valid CONNECT to `_check_credentials`. May raise MalformedLineError."""
+
+    @abstractmethod
+    def _handle_info(self, connect: _Connect, argument: bytes) -> _Established | Failed | StartCompression:
+        """Handle the INFO of an authenticated peer. May raise MalformedLineError."""
+
+
+class InboundHandshake(AcceptingHandshake[RouteConnect, Established]):
+    """The accepting side of a route handshake."""
+
+    __slots__ = ("_compression", "_mesh")
+
+    def __init__(self, mesh: Mesh, *, expected: Credentials, cert_authorized: bool | None = None) -> None:
+        super().__init__("Route", mesh.info_line(), expected=expected, cert_authorized=cert_authorized)
+        self._mesh = mesh
+        self._compression = ""
+
+    def _authenticate(self, verb: bytes, argument: bytes) -> Failed | CheckPassword | None:
+        if verb != b"CONNECT":
+            return reject_unauthorized()
+        connect = parse_connect(argument)
+        if connect.lang:
+            text = "attempted to connect to route port"
+            return reject(CloseReason.INCORRECT_PORT, text, err=text)
+        if connect.gateway:
+            text = f'Rejecting connection from gateway "{connect.gateway}" on the Route port'
+            return reject(CloseReason.WRONG_GATEWAY, text, err=text)
+        return self._check_credentials(connect)
+
+    def _accept_connect(self, connect: RouteConnect) -> Failed | None:
+        rejection = self._mesh.negotiate_cluster_name(connect.cluster, dynamic=connect.cluster_dynamic, solicited=False)
+        if rejection is not None:
+            return Failed(rejection=rejection, text=rejection.text)
+        return super()._accept_connect(connect)
+
+    def _handle_info(self, connect: RouteConnect, argument: bytes) -> Outcome | StartCompression:
+        info = parse_info(argument)
         if not self._compression:
             try:
                 mode = negotiate_mode(self._mesh.compression, info.compression)
@@ -329,8 +356,3 @@ class InboundHandshake(Handshake[Outcome]):
 def _unknown_compression(error: UnknownCompressionError) -> Failed:
     text = f"unsupported route compression mode {error}"
     return reject(CloseReason.PROTOCOL_VIOLATION, text, err=text)
-
-
-def _too_long() -> Failed:
-    text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
-    return reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)

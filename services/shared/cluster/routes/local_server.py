@@ -74,7 +74,15 @@ def build_info_fields(local: LocalServer, *, lame_duck: bool) -> dict[str, Any]:
 def connect_line(local: LocalServer, *, user: str, password: str) -> bytes:
     """Encode the CONNECT for an outbound route."""
     extra = {"cluster": local.cluster, "cluster_dynamic": local.cluster_dynamic, **LEAF_ORIGIN_FLAGS}
-    return render_connect(local, user=user, password=password, echo=True, extra=extra)
+    return render_connect(
+        server_id=local.server_id,
+        headers=local.headers,
+        tls=local.tls,
+        user=user,
+        password=password,
+        echo=True,
+        extra=extra,
+    )
 
 
 def permission_to_json(subjects: SubjectPermission | None) -> dict[str, list[str]] | None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, Protocol
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from services.shared.telemetry.redaction import repr_without
+from services.shared.cluster.links.handshake import ServerConnect
 from services.shared.telemetry.release import PRODUCT
 from services.shared.wire.untrusted_json import InvalidJsonError, parse_json
 
@@ -22,6 +22,9 @@ LINE_BYTES_MAX: Final = 64 << 10
 GOSSIP_DEFAULT: Final = 0
 GOSSIP_DISABLED: Final = 1
 GOSSIP_OVERRIDE: Final = 2
+
+
+T = TypeVar("T")
 
 
 class MalformedLineError(ValueError):
@@ -99,19 +102,14 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
         return self.fields.get("jetstream") is True and domain in ("", self.fields.get("domain"))
 
 
-class RouteConnect(Struct, frozen=True, kw_only=True):
+class RouteConnect(ServerConnect, frozen=True, kw_only=True):
     """A route peer's CONNECT."""
 
     name: str
     cluster: str
     cluster_dynamic: bool
     headers: bool
-    user: str
-    password: str
     lang: str
-    gateway: str
-
-    __repr__ = repr_without("password")
 
 
 def identifies_requesters(info: FieldReader) -> bool:
@@ -179,24 +177,8 @@ def render(verb: str, fields: Mapping[str, Any]) -> bytes:
     return f"{verb} {json.dumps(present, ensure_ascii=False, separators=(',', ':'))} \r\n".encode("utf-8", "replace")
 
 
-class ConnectingServer(Protocol):
-    """The server attributes sent in CONNECT."""
-
-    @property
-    def server_id(self) -> str:
-        """The server ID, sent as `name`."""
-
-    @property
-    def headers(self) -> bool:
-        """Whether the server supports message headers."""
-
-    @property
-    def tls(self) -> bool:
-        """Whether TLS is required."""
-
-
 def render_connect(
-    server: ConnectingServer, *, user: str, password: str, echo: bool, extra: Mapping[str, Any]
+    *, server_id: str, headers: bool, tls: bool, user: str, password: str, echo: bool, extra: Mapping[str, Any]
 ) -> bytes:
     """Encode a server's CONNECT. `extra` holds the route- or gateway-specific fields."""
     return render(
@@ -207,9 +189,9 @@ def render_connect(
             "pedantic": False,
             "user": user,
             "pass": password,
-            "tls_required": server.tls,
-            "headers": server.headers,
-            "name": server.server_id,
+            "tls_required": tls,
+            "headers": headers,
+            "name": server_id,
             **extra,
         },
     )
@@ -226,31 +208,26 @@ class FieldReader:
     def __init__(self, fields: Mapping[str, Any]) -> None:
         self._fields = fields
 
-    def _get(self, name: str, default: object) -> object:
+    def _get(self, name: str, kind: type[T], expected: str) -> T:
         value = self._fields.get(name)
-        return default if value is None else value
+        if value is None:
+            return kind()
+        if type(value) is not kind:
+            raise MalformedLineError(f"expected {expected} for {name!r}")
+        return value
 
     def string(self, name: str) -> str:
-        value = self._get(name, "")
-        if not isinstance(value, str):
-            raise MalformedLineError(f"expected a string for {name!r}")
-        return value
+        return self._get(name, str, "a string")
 
     def integer(self, name: str) -> int:
-        value = self._get(name, 0)
-        if not isinstance(value, int) or isinstance(value, bool):
-            raise MalformedLineError(f"expected an integer for {name!r}")
-        return value
+        return self._get(name, int, "an integer")
 
     def boolean(self, name: str) -> bool:
-        value = self._get(name, False)
-        if not isinstance(value, bool):
-            raise MalformedLineError(f"expected a boolean for {name!r}")
-        return value
+        return self._get(name, bool, "a boolean")
 
     def strings(self, name: str) -> tuple[str, ...]:
-        values = self._get(name, [])
-        if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+        values = self._get(name, list, "a list of strings")
+        if not all(isinstance(value, str) for value in values):
             raise MalformedLineError(f"expected a list of strings for {name!r}")
         return tuple(values)
 

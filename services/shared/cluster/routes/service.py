@@ -1,12 +1,12 @@
 """Accepts and manages routes. `handshake` and `mesh` hold the protocol state.
 
-Established routes are handed over to the `RouteTransport`, which calls `on_info` and `on_closed`.
+Established routes are handed over to the `EngineRouteTransport`, which calls `on_info` and `on_closed`.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol, assert_never
 
@@ -26,6 +26,7 @@ from services.shared.cluster.links.handshake_io import (
     run_password_check,
 )
 from services.shared.cluster.routes.dialer import DialTarget, HandshakeResult, RouteDialer, RouteSettings, reject_peer
+from services.shared.cluster.routes.engine_transport import EngineRouteTransport
 from services.shared.cluster.routes.handshake import AUTH_TIMEOUT, Established, InboundHandshake, duplicate_route
 from services.shared.cluster.routes.local_server import LocalServer
 from services.shared.cluster.routes.mesh import Action, ClearInterest, Dial, Drop, Mesh, ResendInterest, SendLine
@@ -34,9 +35,7 @@ from services.shared.cluster.routes.pool import PoolConfig, Rejection, RouteKey
 from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
 from services.shared.cluster.routes.reload import diff_routes
-from services.shared.config.options.cluster import CompressionOptions
 from services.shared.config.urls import parse_route_url
-from services.shared.engine.layers import Layers
 from services.shared.net.tls import UNPINNED_TEXT
 from services.shared.telemetry.boundary import DESCRIPTION, Boundary
 from services.shared.telemetry.log import Logger
@@ -45,40 +44,6 @@ from services.shared.wire.close_reasons import CloseReason
 
 PROBE_TIMEOUT_S: Final = 2.0
 """Time for an existing route to answer a PING after its server opens a duplicate."""
-
-
-class RouteTransport(Protocol):
-    """Owns established routes."""
-
-    def next_cid(self) -> int:
-        """Allocate a connection ID."""
-
-    def hand_over(self, fd: int, layers: Layers, key: RouteKey | None, peer: Peer, *, headers: bool) -> None:
-        """Take ownership of a route's socket and transport layers.
-
-        The route carries the accounts selected by `key`, or all accounts if it is None.
-        """
-
-    def send_line(self, cid: int, line: bytes) -> None:
-        """Send a protocol line."""
-
-    def forget_interest(self, cid: int, account: str) -> None:
-        """Clear the peer's interest in `account` on this route."""
-
-    def resend_interest(self, cid: int) -> None:
-        """Resend local subscription interest to the peer."""
-
-    def set_compression(self, cids: Sequence[int], compression: CompressionOptions) -> None:
-        """Change the compression level of compressed routes."""
-
-    def close(self, cid: int, reason: CloseReason, text: str | None = None) -> None:
-        """Close a route, first sending `text` as `-ERR` if set. `RouteService.on_closed` is called afterwards."""
-
-    def resume_reading(self, cid: int) -> None:
-        """Resume reading after an INFO has been handled."""
-
-    def last_received_ns(self, cid: int) -> int:
-        """Return when the route last received data, on the transport's clock, or 0 if it is closed."""
 
 
 class PeerObserver(Protocol):
@@ -102,7 +67,7 @@ class RouteService:
         mesh: Mesh,
         settings: RouteSettings,
         *,
-        transport: RouteTransport,
+        transport: EngineRouteTransport,
         on_change: Callable[[AdvertisedCluster], None],
         log: Logger,
     ) -> None:

@@ -3,7 +3,7 @@
 import pytest
 from msgspec import Struct
 
-from services.shared.cluster.gateways.protocol import GatewayConnect
+from services.shared.cluster.links.handshake import ServerConnect
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.telemetry.redaction import repr_without
 
@@ -32,4 +32,4 @@ def test_misspelled_secret_field_is_an_error():
 
 
 def test_gateway_password_is_omitted():
-    assert "s3cret" not in repr(GatewayConnect(gateway="east", user="app", password="s3cret"))
+    assert "s3cret" not in repr(ServerConnect(gateway="east", user="app", password="s3cret"))

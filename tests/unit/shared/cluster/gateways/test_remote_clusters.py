@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.shared.cluster.gateways.protocol import GatewayConnect, GatewayInfo, LocalGateway
+from services.shared.cluster.gateways.protocol import GatewayInfo, LocalGateway
 from services.shared.cluster.gateways.remote_clusters import (
     CLUSTERS_MAX,
     Action,
@@ -19,6 +19,7 @@ from services.shared.cluster.gateways.remote_clusters import (
     Solicit,
     SwitchInterestMode,
 )
+from services.shared.cluster.links.handshake import ServerConnect
 from services.shared.cluster.reply_hashes import gateway_reply_prefix
 from services.shared.wire.close_reasons import CloseReason
 
@@ -126,13 +127,13 @@ def test_gossip_discovers_clusters() -> None:
 def test_reject_unknown_cluster() -> None:
     remotes = clusters(reject_unknown=True, GB="nats://h:1")
     assert remotes.discover("GC", ["h:7"]) == []
-    rejection = remotes.validate_connect(GatewayConnect(gateway="GC", user="", password=""))
+    rejection = remotes.validate_connect(ServerConnect(gateway="GC", user="", password=""))
     assert rejection is not None and rejection.text == 'Connection to gateway "GA" rejected'
-    assert remotes.validate_connect(GatewayConnect(gateway="GB", user="", password="")) is None
+    assert remotes.validate_connect(ServerConnect(gateway="GB", user="", password="")) is None
 
 
 def test_local_cluster_name_is_rejected() -> None:
-    rejection = clusters().validate_connect(GatewayConnect(gateway="GA", user="", password=""))
+    rejection = clusters().validate_connect(ServerConnect(gateway="GA", user="", password=""))
     assert rejection is not None and rejection.reason == CloseReason.WRONG_GATEWAY
 
 
