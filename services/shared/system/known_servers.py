@@ -18,42 +18,44 @@ SERVERS_MAX: Final = 10_000
 _ID_TOKEN_INDEX: Final = 2
 
 
+class _Server(NamedTuple):
+    name: str
+    cluster: str
+    last_seen_ns: int
+
+
 class KnownServers:
     """Live servers by ID, excluding `own_id`."""
 
-    __slots__ = ("_clusters", "_last_seen_ns", "_leaving", "_names", "_own_id", "_sweep_at_ns")
+    __slots__ = ("_leaving", "_own_id", "_servers", "_sweep_at_ns")
 
     def __init__(self, own_id: str) -> None:
         self._own_id = own_id
-        self._last_seen_ns: dict[str, int] = {}
-        self._names: dict[str, str] = {}
-        self._clusters: dict[str, str] = {}
+        self._servers: dict[str, _Server] = {}
         self._leaving: dict[str, int] = {}
         """When the servers that have announced their shutdown were last heard, by name."""
         self._sweep_at_ns = 0
 
     def names(self) -> dict[str, str]:
         """Return the names of live servers by ID."""
-        return {server_id: self._names[server_id] for server_id in self._last_seen_ns}
+        return {server_id: server.name for server_id, server in self._servers.items()}
 
     def cluster_of(self, server_id: str) -> str:
         """Return the server's cluster, or an empty string if it is unknown or not clustered."""
-        return self._clusters.get(server_id, "")
+        return self._servers[server_id].cluster if server_id in self._servers else ""
 
     def on_heartbeat(self, server_id: str, now_ns: int, *, name: str = "", cluster: str = "") -> bool:
         """Record a heartbeat and return whether the server is new."""
         if server_id == self._own_id:
             return False
-        new = server_id not in self._last_seen_ns
-        if new and len(self._last_seen_ns) >= SERVERS_MAX:
+        new = server_id not in self._servers
+        if new and len(self._servers) >= SERVERS_MAX:
             return False
         if new:
             self._leaving.pop(name, None)
         elif name in self._leaving:
             self.on_leaving(name, now_ns)
-        self._last_seen_ns[server_id] = now_ns
-        self._names[server_id] = name or server_id
-        self._clusters[server_id] = cluster
+        self._servers[server_id] = _Server(name or server_id, cluster, now_ns)
         return new
 
     def on_leaving(self, name: str, now_ns: int) -> None:
@@ -67,23 +69,19 @@ class KnownServers:
 
     def on_shutdown(self, server_id: str) -> None:
         """Remove a server that announced its shutdown."""
-        self._last_seen_ns.pop(server_id, None)
-        self._names.pop(server_id, None)
-        self._clusters.pop(server_id, None)
+        self._servers.pop(server_id, None)
 
     def sweep(self, now_ns: int) -> None:
         """Remove timed-out servers, at most once per `SWEEP_NS`."""
         if now_ns < self._sweep_at_ns:
             return
         self._sweep_at_ns = now_ns + SWEEP_NS
-        self._last_seen_ns = {
-            server_id: last_seen_ns
-            for server_id, last_seen_ns in self._last_seen_ns.items()
-            if now_ns - last_seen_ns <= SERVER_TIMEOUT_NS
+        self._servers = {
+            server_id: server
+            for server_id, server in self._servers.items()
+            if now_ns - server.last_seen_ns <= SERVER_TIMEOUT_NS
         }
         self._leaving = {name: ns for name, ns in self._leaving.items() if now_ns - ns <= SERVER_TIMEOUT_NS}
-        self._names = self.names()
-        self._clusters = {server_id: self._clusters[server_id] for server_id in self._last_seen_ns}
 
 
 class Sender(NamedTuple):
