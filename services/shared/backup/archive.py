@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from services.shared.wire.integers import encode_varint
+
 MAGIC: Final = b"NATSARC1"
 END: Final = bytes(5)
 STATE: Final = "state.json"
@@ -37,16 +39,7 @@ def encode_entry(name: str, payload: bytes, *, seq: int = 0, time_ns: int = 0, h
     """Encode an entry. For a message, `name` is the subject, with surrogate escapes for bytes that are not UTF-8."""
     name_bytes = name.encode(errors="surrogateescape")
     numbers = (len(name_bytes), time_ns << 1 ^ time_ns >> 63, seq, len(headers), len(payload))
-    return b"".join([*map(_encode_varint, numbers), name_bytes, headers, payload])
-
-
-def _encode_varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number >= _CONTINUATION_BIT:
-        encoded.append(number & (_CONTINUATION_BIT - 1) | _CONTINUATION_BIT)
-        number >>= _BITS
-    encoded.append(number)
-    return bytes(encoded)
+    return b"".join([*map(encode_varint, numbers), name_bytes, headers, payload])
 
 
 def read_varints(data: bytes | bytearray) -> Iterator[Varint]:

@@ -96,13 +96,15 @@ class ConsumerInfo(msgspec.Struct, frozen=True):
     num_ack_pending: int = 0
 
 
-class _Error(msgspec.Struct, frozen=True):
+class ResponseError(msgspec.Struct, frozen=True):
+    """The `error` object of a response or of a publish acknowledgement."""
+
     description: str = ""
     err_code: int = 0
 
 
 class _Response(msgspec.Struct, frozen=True):
-    error: _Error | None = None
+    error: ResponseError | None = None
 
 
 class _Page(msgspec.Struct, frozen=True):

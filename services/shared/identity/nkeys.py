@@ -11,7 +11,7 @@ import binascii
 import re
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec import Struct
 
@@ -127,7 +127,11 @@ def sign(seed: str, message: bytes) -> bytes:
     """Return a 64-byte Ed25519 signature. Raise NkeyError for an invalid seed or a curve key."""
     if decode_seed(seed).kind is KeyKind.CURVE:
         raise NkeyError("curve keys cannot sign")
-    return _key_pair(seed).sign(message)
+    # Imported lazily because it loads libsodium.
+    import nkeys
+
+    signature: bytes = nkeys.from_seed(seed.encode()).sign(message)
+    return signature
 
 
 def verify(public_key: str, *, message: bytes, signature: bytes) -> bool:
@@ -168,20 +172,6 @@ def decode_raw_url(text: str) -> bytes | None:
     if len(text) % 4 == 1 or not _URL.fullmatch(text):
         return None
     return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-
-
-def _key_pair(seed: str) -> _KeyPair:
-    # Imported lazily because it loads libsodium.
-    import nkeys
-
-    pair: _KeyPair = nkeys.from_seed(seed.encode())
-    return pair
-
-
-class _KeyPair(Protocol):
-    """The subset of the untyped `nkeys` package used here."""
-
-    def sign(self, message: bytes) -> bytes: ...
 
 
 def _encode(body: bytes) -> str:

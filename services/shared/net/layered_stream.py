@@ -42,21 +42,16 @@ class LayerError(ConnectionError):
 class LayeredStream:
     """A layered connection. The caller owns the socket. A `tls` session passed in must have completed its handshake."""
 
-    __slots__ = ("_first_input_s", "_framing", "_opened", "_s2", "_secure", "_socket", "_tls")
+    __slots__ = ("_first_input_s", "_framing", "_opened", "_s2", "_secure", "_socket", "tls")
 
     def __init__(self, socket: trio.socket.SocketType, *, tls: TlsSession | None = None) -> None:
         self._socket = socket
         self._opened = trio.current_time()
         self._first_input_s = 0.0
-        self._tls = tls
+        self.tls = tls
         self._secure = None if tls is None else SecureStream(socket, tls)
         self._framing: WebsocketSession | None = None
         self._s2: S2Session | None = None
-
-    @property
-    def tls(self) -> TlsSession | None:
-        """The TLS session, if there is one."""
-        return self._tls
 
     @property
     def compression(self) -> str:
@@ -75,7 +70,7 @@ class LayeredStream:
     async def start_tls(self, session: TlsSession, received: bytes = b"") -> None:
         """Run the TLS handshake; `received` is input already read. Raise TlsHandshakeError on failure."""
         await tls_handshake(self._socket, session, received)
-        self._tls, self._secure = session, SecureStream(self._socket, session)
+        self.tls, self._secure = session, SecureStream(self._socket, session)
 
     def start_websocket(self, session: WebsocketSession, received: bytes = b"") -> None:
         """Enable WebSocket framing; `received` is input read past the upgrade. May raise LayerError."""
@@ -115,9 +110,9 @@ class LayeredStream:
 
     async def send_eof(self) -> None:
         """Shut down the sending side."""
-        if self._tls is not None:
-            self._tls.close_notify()
-            await send_all(self._socket, self._tls.take_output())
+        if self.tls is not None:
+            self.tls.close_notify()
+            await send_all(self._socket, self.tls.take_output())
         self._socket.shutdown(trio.socket.SHUT_WR)
 
     def detach(self, unread: bytes) -> tuple[int, Layers]:
@@ -126,7 +121,7 @@ class LayeredStream:
         if top_layer is not None:
             top_layer.unread(unread)
         received = unread if top_layer is None else b""
-        return self._socket.detach(), Layers(received=received, tls=self._tls, framing=self._framing, s2=self._s2)
+        return self._socket.detach(), Layers(received=received, tls=self.tls, framing=self._framing, s2=self._s2)
 
     def _decompress(self, received: bytes) -> bytes:
         assert self._s2 is not None, "the layer must be enabled"

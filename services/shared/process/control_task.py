@@ -94,16 +94,7 @@ async def _read_commands(
                 case Reload():
                     options, table = record.options, None
                     await on_command(record)
-                case (
-                    Stop()
-                    | LameDuck()
-                    | ReleaseSessions()
-                    | ReloadOutcome()
-                    | StreamsReady()
-                    | ReloadRejections()
-                    | LookupAccount()
-                    | AccountLookupDone()
-                ):
+                case _ if isinstance(record, SupervisorCommand):
                     await on_command(record)
                 case _:
                     raise TypeError(f"unexpected record from the supervisor: {type(record).__name__}")

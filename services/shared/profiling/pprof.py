@@ -11,6 +11,8 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, field
 
+from services.shared.wire.integers import encode_varint
+
 Function: TypeAlias = tuple[str, str, int]
 """Function name, file and line. The file may be empty and the line 0."""
 Location: TypeAlias = tuple[Function, ...]
@@ -75,9 +77,9 @@ class _Writer:
 
     def _sample(self, sample: Sample) -> bytes:
         stack = b"".join(
-            _varint(self._locations.setdefault(location, len(self._locations) + 1)) for location in sample.stack
+            encode_varint(self._locations.setdefault(location, len(self._locations) + 1)) for location in sample.stack
         )
-        values = b"".join(map(_varint, sample.values))
+        values = b"".join(map(encode_varint, sample.values))
         labels = (
             _message(3, _number(1, self._string(key)) + _number(2, self._string(text)))
             for key, text in sample.labels.items()
@@ -94,18 +96,9 @@ class _Writer:
         return self._strings.setdefault(text, len(self._strings))
 
 
-def _varint(number: int) -> bytes:
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
 def _number(field_number: int, number: int) -> bytes:
-    return _varint(field_number << 3) + _varint(number) if number else b""
+    return encode_varint(field_number << 3) + encode_varint(number) if number else b""
 
 
 def _message(field_number: int, body: bytes) -> bytes:
-    return _varint(field_number << 3 | 2) + _varint(len(body)) + body
+    return encode_varint(field_number << 3 | 2) + encode_varint(len(body)) + body

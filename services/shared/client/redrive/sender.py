@@ -10,7 +10,7 @@ import msgspec
 
 from services.shared.client.client import RequestError
 from services.shared.client.errors import CommandError
-from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, StreamInfo, retry
+from services.shared.client.jetstream import ApiError, ConsumerInfo, JetStream, ResponseError, StreamInfo, retry
 from services.shared.client.redrive.letters import Header, Letter, get_message
 from services.shared.subjects.tokens import matches
 from services.shared.subjects.transform import find_reference
@@ -51,15 +51,10 @@ class RejectedError(Exception):
     """One letter cannot be sent back. It stays in the dead letter stream."""
 
 
-class _Error(msgspec.Struct, frozen=True):
-    description: str = ""
-    err_code: int = 0
-
-
 class _PubAck(msgspec.Struct, frozen=True):
     stream: str
     seq: int
-    error: _Error | None = None
+    error: ResponseError | None = None
 
 
 class Publish(msgspec.Struct, frozen=True, kw_only=True):
