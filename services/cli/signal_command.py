@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from services.shared.telemetry.release import SERVER_PROGRAM
+from services.shared.wire.integers import parse_int64
 
 COMMANDS: Final = {
     "stop": signal.SIGKILL,
@@ -48,7 +49,7 @@ def parse_request(text: str) -> SignalRequest:
 def resolve_targets(target: str, *, running: Sequence[int]) -> list[int]:
     """Return the pids that match `target`, given the local servers in `running`. Raises SignalCommandError."""
     digits, is_glob = target.removesuffix("*"), target.endswith("*")
-    if digits and not _is_number(digits):
+    if digits and not _is_pid(digits):
         raise SignalCommandError(f"invalid pid: {digits}")
     if digits and not is_glob:
         return [int(digits)]
@@ -103,5 +104,6 @@ def _read_pid_file(target: str) -> str:
         return target
 
 
-def _is_number(text: str) -> bool:
-    return text.isascii() and text.removeprefix("-").removeprefix("+").isdigit()
+def _is_pid(text: str) -> bool:
+    """Refuse zero and negative numbers, with which `kill` signals a process group or every process."""
+    return (parse_int64(text) or 0) > 0

@@ -40,6 +40,9 @@ def test_targets_are_resolved(target: str, running: list[int], expected: list[in
     [
         ("abc", [], "invalid pid: abc"),
         ("a*", [1], "invalid pid: a"),
+        ("-+5", [], "invalid pid: -+5"),
+        ("-1", [], "invalid pid: -1"),
+        ("0", [], "invalid pid: 0"),
         ("", [], "no nats-server processes running"),
         ("*", [], "no nats-server processes running"),
         ("", [1, 2], "multiple nats-server processes running:\n1\n2"),

@@ -136,7 +136,7 @@ def _account_size(entry: Entry) -> int:
     data = entry.value.data
     if isinstance(data, int) and not isinstance(data, bool):
         return data
-    raise entry.error(f"Expected a parseable size for {quote(entry.key)}, got {data}")
+    raise entry.error(f"Expected a parseable size for {quote(entry.key)}, got {format_value(data)}")
 
 
 def _request_queue_limit(entry: Entry) -> int:

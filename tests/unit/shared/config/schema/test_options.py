@@ -293,6 +293,11 @@ def test_websocket_block() -> None:
     assert (websocket.headers, websocket.ping_interval_ns, websocket.no_auth_user) == ({"X": "y"}, 5 * SECOND, "n")
 
 
+def test_size_of_another_type_is_shown_as_its_value() -> None:
+    with pytest.raises(InvalidOptionsError, match=r'size for "info_queue_limit", got \[a\]\n'):
+        load('jetstream { info_queue_limit: ["a"] }')
+
+
 def test_all_errors_are_reported_after_warnings() -> None:
     text = (
         "foo: 1\nport: x\nping_interval: 5\nauthorization {user: 1, bar: 2\n"
