@@ -309,15 +309,6 @@ impl StreamExchange for Exchange {
 }
 
 #[cfg(test)]
-impl Exchange {
-    /// Creates an exchange whose event loop has stopped, so that a test can play its part.
-    pub(crate) fn detached() -> Self {
-        let forwarder = natsfleet_driver::Forwarder::start(Default::default(), 1, 0).unwrap();
-        Self::new(forwarder.share_loop().unwrap(), None, None).unwrap()
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use natsfleet_core::role_link::stream_input::Record;
 

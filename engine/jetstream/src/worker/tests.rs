@@ -37,6 +37,14 @@ use crate::interface::{
 };
 use crate::storage::encryption::{DataKey, Keys};
 
+impl Exchange {
+    /// Creates an exchange whose event loop has stopped, so that a test can play its part.
+    pub(crate) fn detached() -> Self {
+        let forwarder = natsfleet_driver::Forwarder::start(Default::default(), 1, 0).unwrap();
+        Self::new(forwarder.share_loop().unwrap(), None, None).unwrap()
+    }
+}
+
 /// Simulated time per step, and the number of steps after which a wait fails.
 const STEP_NS: u64 = 1_000_000;
 const STEPS_MAX: u32 = 30_000;

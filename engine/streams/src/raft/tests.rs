@@ -3,7 +3,7 @@
 mod waits;
 
 use super::*;
-use crate::wal::memory::MemoryFiles;
+use crate::wal::tests::memory::MemoryFiles;
 use crate::wal::{FileError, PREAMBLE_BYTES};
 
 pub(super) const MS: u64 = 1_000_000;

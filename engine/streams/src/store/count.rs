@@ -57,12 +57,6 @@ impl Tally {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Counts the messages at or after `seq` that match `filter`.
-    #[cfg(test)]
-    pub(crate) fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
-        self.count_in_steps(filter, &mut Tally::default(), seq, Step::UNLIMITED).unwrap_or_default()
-    }
-
     /// Like [`Store::count`], but does one step of a long count. If the step is over already, it only makes one short
     /// attempt.
     pub fn count_in_steps(

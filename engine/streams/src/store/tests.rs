@@ -15,6 +15,13 @@ use proptest::prelude::*;
 
 use super::*;
 
+impl<B: BlockStorage> Store<B> {
+    /// Counts the messages at or after `seq` that match `filter`.
+    pub(crate) fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
+        self.count_in_steps(filter, &mut Tally::default(), seq, super::Step::UNLIMITED).unwrap_or_default()
+    }
+}
+
 #[derive(Debug, Clone)]
 struct ModelMessage {
     time_ns: i64,

@@ -4,8 +4,6 @@
 //! state of all groups, so older segments can be deleted as soon as none of their entries is needed.
 
 mod files;
-#[cfg(test)]
-pub(crate) mod memory;
 mod payloads;
 mod pending;
 mod record;
@@ -13,7 +11,7 @@ mod recovery;
 mod scrub;
 mod segment;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod writer;
 
 pub use files::{FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};

@@ -1,6 +1,8 @@
 //! WAL tests that corrupt the files between runs.
 
-use super::memory::MemoryFiles;
+pub(crate) mod memory;
+
+use self::memory::MemoryFiles;
 use super::segment::{PREAMBLE_BYTES, SECTOR_BYTES};
 use super::*;
 

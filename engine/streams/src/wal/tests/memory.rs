@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use super::files::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
 use crate::formats::PayloadFileName;
+use crate::wal::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
 
 /// Clones share the same files.
 #[derive(Debug, Clone, Default)]
