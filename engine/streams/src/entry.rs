@@ -158,6 +158,11 @@ pub(crate) fn decode(data: &[u8]) -> Option<(i64, Records<'_>)> {
     Some((now_ns, Records(rest)))
 }
 
+/// Returns the records of an entry, or none if its header is malformed.
+pub(crate) fn records_of(data: &[u8]) -> impl Iterator<Item = (RecordKind, &[u8])> {
+    decode(data).into_iter().flat_map(|(_, records)| records)
+}
+
 /// Returns an entry's format, or `None` for an unknown version.
 pub(crate) fn format_of(data: &[u8]) -> Option<Format> {
     Format::from_version(*data.first()?)

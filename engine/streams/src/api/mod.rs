@@ -40,5 +40,10 @@ pub use queries::{
 };
 
 /// Highest supported `Nats-Required-Api-Level`.
-pub(crate) const API_LEVEL: i64 = 5;
+const API_LEVEL: i64 = 5;
 pub use survey::{ConsumerLosses, LimitUse, RefusedPublishes, StreamSurvey, StuckLetters, WaitingConsumer};
+
+/// Returns whether the value of a `Nats-Required-Api-Level` header is a level that this release has.
+pub(crate) fn supports_api_level(level: &[u8]) -> bool {
+    std::str::from_utf8(level).ok().and_then(|level| level.parse::<i64>().ok()).is_some_and(|level| level <= API_LEVEL)
+}

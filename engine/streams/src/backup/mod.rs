@@ -16,7 +16,7 @@ pub use transfer::split_consumer;
 pub(crate) use transfer::{propose_entries, push_entries};
 
 use crate::api::SequenceRange;
-use crate::encoding::headers::fields;
+use crate::encoding::headers::find_header;
 use crate::store::{Message, SEQUENCE_MAX};
 
 const SUBJECT_BYTES_MAX: usize = 32 << 10;
@@ -123,9 +123,8 @@ fn is_deliverable(message: &Message<'_>) -> bool {
 
 /// "NAME FILTER" and the origin's sequence, from `Nats-Stream-Source`.
 fn source_of(headers: &[u8]) -> Option<(String, u64)> {
-    let (_, value) = fields(headers).find(|(name, _)| *name == b"Nats-Stream-Source")?;
     // The header ends with the original subject, which need not be UTF-8.
-    let value = String::from_utf8_lossy(value);
+    let value = String::from_utf8_lossy(find_header(headers, "Nats-Stream-Source")?);
     let mut tokens = value.split(' ');
     let (name, seq) = (tokens.next()?, tokens.next()?.parse().ok()?);
     Some((format!("{name} {}", tokens.next().unwrap_or(">")), seq))

@@ -12,7 +12,7 @@ use crate::api::AckPolicy;
 use crate::api::{Address, Effects};
 use crate::api::{Notification, NotificationKind};
 use crate::encoding::binary::Reader;
-use crate::encoding::headers::fields;
+use crate::encoding::headers::find_number;
 use crate::entry::{push_record, InboundMessage, RecordKind};
 use crate::store::{BlockStorage, Store};
 
@@ -344,7 +344,8 @@ impl Consumer {
         if !self.leader.push.handle_response(message.subject) || self.config.ack_policy != AckPolicy::FlowControl {
             return;
         }
-        let (consumer_seq, seq) = parse_last_sequences(message.headers);
+        let consumer_seq = find_number(message.headers, "Nats-Last-Consumer").unwrap_or(0);
+        let seq = find_number(message.headers, "Nats-Last-Stream").unwrap_or(0);
         if seq <= self.position.delivered.stream {
             self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq, deliveries: 1, time_ns: 0 }, b"", ctx);
         }
@@ -433,15 +434,6 @@ fn reported_delivery(ack: &AckSubject<'_>) -> PendingEntry {
         attempts: u32::try_from(ack.deliveries).unwrap_or(u32::MAX),
         ..PendingEntry::new(ack.seq, ack.consumer_seq)
     }
-}
-
-/// Returns the consumer and stream sequences that a flow control response acknowledges.
-fn parse_last_sequences(headers: &[u8]) -> (u64, u64) {
-    let number = |header: &[u8]| {
-        let value = fields(headers).find(|(name, _)| *name == header).map(|(_, value)| value);
-        value.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0)
-    };
-    (number(b"Nats-Last-Consumer"), number(b"Nats-Last-Stream"))
 }
 
 /// Confirms an ack if it has a reply subject.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::status::Remaining;
-use crate::api::API_LEVEL;
+use crate::api::supports_api_level;
 use crate::api::{ConsumerConfig, PriorityPolicy};
 use crate::encoding::headers::fields;
 use crate::encoding::times::format_duration;
@@ -161,7 +161,7 @@ fn parse_options(text: &str) -> serde_json::Result<PullOptions> {
 /// Returns whether this server has the API level that a request's headers ask for.
 pub(super) fn meets_api_level(headers: &[u8]) -> bool {
     let required = fields(headers).find(|(name, value)| *name == b"Nats-Required-Api-Level" && !value.is_empty());
-    required.is_none_or(|(_, value)| String::from_utf8_lossy(value).parse().is_ok_and(|level: i64| level <= API_LEVEL))
+    required.is_none_or(|(_, value)| supports_api_level(value))
 }
 
 /// Uses Go's wording for the JSON errors that clients recognize.

@@ -3,7 +3,7 @@
 use super::wire::{read_text, Batch};
 use crate::consumer::GiveUpRecord;
 use crate::encoding::binary::{Reader, Writer};
-use crate::encoding::headers::{fields, push_line, push_number};
+use crate::encoding::headers::{fields, find_number, push_line, push_number};
 use crate::encoding::times::format_time;
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};
@@ -105,8 +105,7 @@ impl Letter {
         original: &[u8],
         payload: Option<&[u8]>,
     ) -> Result<(), Unsendable> {
-        let hops = fields(original).find(|(name, _)| *name == HOPS.as_bytes());
-        let hops: u64 = hops.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0);
+        let hops = find_number(original, HOPS).unwrap_or(0);
         if hops >= HOPS_MAX {
             return Err(Unsendable::Looped);
         }

@@ -114,6 +114,16 @@ pub(crate) fn fields(headers: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
+/// Returns the value of the first header called `name`.
+pub(crate) fn find_header<'a>(headers: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    fields(headers).find_map(|(other, value)| (other == name.as_bytes()).then_some(value))
+}
+
+/// Returns the value of the first header called `name`, if it is a number.
+pub(crate) fn find_number(headers: &[u8], name: &str) -> Option<u64> {
+    std::str::from_utf8(find_header(headers, name)?).ok()?.parse().ok()
+}
+
 /// Writes a header block, with extra lines appended by `more`.
 pub(crate) fn push_with(out: &mut Vec<u8>, headers: &[u8], more: impl FnOnce(&mut Vec<u8>)) {
     match headers.strip_suffix(b"\r\n") {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::Counter;
-use crate::api::{require, ApiError, Discard, StreamConfig, API_LEVEL};
+use crate::api::{require, ApiError, Discard, StreamConfig};
 use crate::encoding::headers::{fields, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::schedule::ScheduleHeaders;
@@ -80,10 +80,6 @@ pub(super) fn check_message_size(message: &InboundMessage<'_>, config: &StreamCo
 pub(super) fn check_before_batch(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
     require(!config.sealed, ErrorCode::StreamSealed)?;
     check_message_size(message, config)
-}
-
-pub(super) fn supports_api_level(level: &[u8]) -> bool {
-    std::str::from_utf8(level).ok().and_then(|level| level.parse::<i64>().ok()).is_some_and(|level| level <= API_LEVEL)
 }
 
 pub(super) fn parse_rollup(

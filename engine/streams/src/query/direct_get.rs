@@ -3,7 +3,7 @@
 use natsfleet_core::subjects::permissions::ReadScope;
 
 use super::{GetRequest, MessageSearch};
-use crate::api::{StreamContext, API_LEVEL};
+use crate::api::{supports_api_level, StreamContext};
 use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
 use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
@@ -329,11 +329,9 @@ fn split_subject(subject: &[u8]) -> (&[u8], &[u8]) {
 
 /// Decodes and validates a request. `subject` is the part of the request subject after the stream name.
 fn parse_request(inbound: &InboundMessage<'_>, subject: &[u8]) -> Result<GetRequest, &'static str> {
-    if let Some(level) = PublishHeaders::parse(inbound.headers).api_level.filter(|level| !level.is_empty()) {
-        let level: Option<i64> = std::str::from_utf8(level).ok().and_then(|level| level.parse().ok());
-        if level.is_none_or(|level| level > API_LEVEL) {
-            return Err("412 Required Api Level");
-        }
+    let api_level = PublishHeaders::parse(inbound.headers).api_level;
+    if api_level.is_some_and(|level| !level.is_empty() && !supports_api_level(level)) {
+        return Err("412 Required Api Level");
     }
     let request: GetRequest = match inbound.payload {
         [] => GetRequest::default(),

@@ -4,10 +4,9 @@
 //! Their size limit does not apply: streams add headers of their own, and no update could admit the message.
 
 use super::counters::add_to_counter;
-use super::delivery::find_header;
 use super::SourcedMessage;
 use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
-use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
+use crate::encoding::headers::{find_header, parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::publish::{check_discard_new, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::Contents;

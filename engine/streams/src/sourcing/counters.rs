@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::delivery::find_header;
-use crate::encoding::headers::{fields, push_line, push_with};
+use crate::encoding::headers::{fields, find_header, push_line, push_with};
 use crate::entry::InboundMessage;
 use crate::publish::BigInt;
 use crate::store::{BlockStorage, Store};

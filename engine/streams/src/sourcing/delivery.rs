@@ -1,6 +1,6 @@
 //! Reads the reply subject and the headers of a delivery from the origin.
 
-use crate::encoding::headers::{fields, push_line, push_number};
+use crate::encoding::headers::{find_header, find_number, push_line, push_number};
 
 /// How many external sources a message has passed since it was first sourced. Absent for 0.
 const HOPS: &str = "Natsfleet-Source-Hops";
@@ -39,7 +39,7 @@ pub(super) fn parse_delivery_metadata(reply: &[u8]) -> Option<DeliveryMetadata<'
 /// Returns `None` for a message that was never sourced, whose publisher may have set the header.
 fn count_hops(headers: &[u8]) -> Option<u64> {
     find_header(headers, "Nats-Stream-Source")?;
-    Some(find_header(headers, HOPS).and_then(|hops| std::str::from_utf8(hops).ok()?.parse().ok()).unwrap_or(0))
+    Some(find_number(headers, HOPS).unwrap_or(0))
 }
 
 /// Returns whether the result of `copy_headers` belongs to a message that is going round a cycle.
@@ -75,11 +75,6 @@ pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&st
         true => out.clear(),
         false => out.extend_from_slice(b"\r\n"),
     }
-}
-
-/// Returns the first value of a header.
-pub(super) fn find_header<'a>(headers: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    fields(headers).find_map(|(other, value)| (other == name.as_bytes()).then_some(value))
 }
 
 #[cfg(test)]

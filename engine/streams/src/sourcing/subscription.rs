@@ -2,13 +2,13 @@
 
 use super::admission::Rejection;
 use super::backlog::Backlog;
-use super::delivery::{copy_headers, find_header, parse_delivery_metadata, DeliveryMetadata};
+use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
 use super::progress::{Mark, Novelty, Overlap};
 use super::{Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
-use crate::encoding::headers::{push_number, push_with};
+use crate::encoding::headers::{find_header, push_number, push_with};
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Store};
 

@@ -20,8 +20,9 @@ pub struct PlanLimits {
 }
 
 fn publishes(data: &[u8]) -> impl Iterator<Item = InboundMessage<'_>> {
-    let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
-    records.filter(|(kind, _)| *kind == RecordKind::Publishes).flat_map(|(_, body)| InboundMessages::new(body))
+    entry::records_of(data)
+        .filter(|(kind, _)| *kind == RecordKind::Publishes)
+        .flat_map(|(_, body)| InboundMessages::new(body))
 }
 
 /// The sequence and the time of the last predicted message.

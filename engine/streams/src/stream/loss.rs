@@ -43,8 +43,7 @@ impl Loss {
 
     /// Iterates over the losses in an entry.
     pub(super) fn find(data: &[u8]) -> impl Iterator<Item = Self> + '_ {
-        let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
-        let commands = records.filter(|(kind, _)| *kind == RecordKind::Command);
+        let commands = entry::records_of(data).filter(|(kind, _)| *kind == RecordKind::Command);
         let losses = commands.filter_map(|(_, body)| Self::read(Reader(body)));
         losses.map(|loss| Self { replayed_until: super::replay::replayed_until(data), ..loss })
     }

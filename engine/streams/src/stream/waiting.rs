@@ -9,7 +9,7 @@ use crate::api::Retention;
 use crate::consumer::AckRecord;
 use crate::encoding::binary::Reader;
 use crate::encoding::times::parse_duration;
-use crate::entry::{self, InboundMessage, InboundMessages, RecordKind, Records};
+use crate::entry::{records_of, InboundMessage, InboundMessages, RecordKind, Records};
 use crate::store::BlockStorage;
 
 /// The sync interval that `persist_mode: async` stands for.
@@ -42,10 +42,6 @@ impl Dependency {
         message.reply.is_empty()
             || matches!(self, Self::Get(subject) if subject.as_ref().is_none_or(|own| own.as_bytes() == message.subject))
     }
-}
-
-fn records_of(data: &[u8]) -> impl Iterator<Item = (RecordKind, &[u8])> {
-    entry::decode(data).into_iter().flat_map(|(_, records)| records)
 }
 
 impl<B: BlockStorage> Stream<B> {
