@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 
 use natsfleet_driver::sys::lock;
 use natsfleet_streams::formats::MANIFEST;
-use natsfleet_streams::store::PageFile;
+use natsfleet_streams::store::{has_valid_checksum, PageFile};
 use natsfleet_streams::wal::{read_u32, read_u64, WalExtent};
 use rustix::io::Errno;
 
@@ -91,10 +91,6 @@ fn seal<const BYTES: usize>(fields: &[&[u8]]) -> [u8; BYTES] {
     record
 }
 
-fn is_sealed(record: &[u8]) -> bool {
-    record.split_last_chunk().is_some_and(|(body, checksum)| crc32c::crc32c(body) == u32::from_le_bytes(*checksum))
-}
-
 impl Manifest {
     /// Reads the manifest of a store, and changes nothing. Whatever is missing or damaged is unknown.
     pub(crate) fn read(directory: &Path) -> io::Result<Self> {
@@ -116,7 +112,7 @@ impl Manifest {
             failures: Failures::default(),
         };
         let Some(stored) = stored else { return Ok(manifest) };
-        let header = stored.get(..HEADER_BYTES).filter(|header| is_sealed(header));
+        let header = stored.get(..HEADER_BYTES).filter(|header| has_valid_checksum(header));
         MANIFEST.check(&stored, || header.is_some()).map_err(|reason| io::Error::other(format!("{FILE} {reason}")))?;
         match header {
             Some(header) => manifest.restore(header, &stored[HEADER_BYTES..]),
@@ -128,7 +124,7 @@ impl Manifest {
     fn restore(&mut self, header: &[u8], records: &[u8]) {
         self.image = header.to_vec();
         for record in records.chunks(STREAM_BYTES).filter(|record| record.iter().any(|&byte| byte != 0)) {
-            if record.len() == STREAM_BYTES && is_sealed(record) {
+            if record.len() == STREAM_BYTES && has_valid_checksum(record) {
                 let numbers = [8, 16].map(|at| read_u64(record, at).checked_sub(1));
                 self.record_stream(read_u32(record, 0), numbers, None);
             } else {

@@ -89,41 +89,23 @@ fn number(digits: &[u8]) -> Option<i64> {
 
 /// A duration as Go prints it: `1m30s`, `1.5s`, `250ms`.
 pub fn format_duration(duration_ns: i64) -> String {
-    let (sign, ns) = (if duration_ns < 0 { "-" } else { "" }, duration_ns.unsigned_abs());
-    if ns == 0 {
-        return "0s".to_string();
-    }
-    let fraction = |unit: u64, name: &str| {
-        let (whole, rest) = (ns / unit, ns % unit);
-        if rest == 0 {
-            return format!("{sign}{whole}{name}");
-        }
-        let width = unit.ilog10() as usize;
-        format!("{sign}{whole}.{}{name}", format!("{rest:0width$}").trim_end_matches('0'))
+    const MINUTE_NS: u64 = 60_000_000_000;
+    const HOUR_NS: u64 = 60 * MINUTE_NS;
+    let decimal = |ns: u64, unit_ns: u64| {
+        let fraction = format!(".{:0width$}", ns % unit_ns, width = unit_ns.ilog10() as usize);
+        format!("{}{}", ns / unit_ns, fraction.trim_end_matches('0').trim_end_matches('.'))
     };
+    let (sign, ns) = (if duration_ns < 0 { "-" } else { "" }, duration_ns.unsigned_abs());
+    let seconds = decimal(ns % MINUTE_NS, 1_000_000_000);
     match ns {
-        0..1_000 => return format!("{sign}{ns}ns"),
-        1_000..1_000_000 => return fraction(1_000, "\u{b5}s"),
-        1_000_000..1_000_000_000 => return fraction(1_000_000, "ms"),
-        _ => {}
+        0 => "0s".to_string(),
+        1..1_000 => format!("{sign}{ns}ns"),
+        1_000..1_000_000 => format!("{sign}{}\u{b5}s", decimal(ns, 1_000)),
+        1_000_000..1_000_000_000 => format!("{sign}{}ms", decimal(ns, 1_000_000)),
+        1_000_000_000..MINUTE_NS => format!("{sign}{seconds}s"),
+        MINUTE_NS..HOUR_NS => format!("{sign}{}m{seconds}s", ns / MINUTE_NS),
+        HOUR_NS.. => format!("{sign}{}h{}m{seconds}s", ns / HOUR_NS, ns % HOUR_NS / MINUTE_NS),
     }
-    let (hours, minutes) = (ns / 3_600_000_000_000, ns / 60_000_000_000 % 60);
-    let rest = ns % 60_000_000_000;
-    let (seconds, part) = (rest / 1_000_000_000, rest % 1_000_000_000);
-    let mut text = sign.to_string();
-    if hours > 0 {
-        text.push_str(&format!("{hours}h"));
-    }
-    if hours > 0 || minutes > 0 {
-        text.push_str(&format!("{minutes}m"));
-    }
-    text.push_str(&seconds.to_string());
-    if part > 0 {
-        text.push('.');
-        text.push_str(format!("{part:09}").trim_end_matches('0'));
-    }
-    text.push('s');
-    text
 }
 
 /// Parses a Go duration such as `1m30s`. Returns `None` on invalid input or overflow.

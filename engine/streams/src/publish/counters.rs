@@ -156,13 +156,8 @@ impl Counter {
     }
 }
 
-/// Returns whether a subject is empty or has a total in its last message.
-pub(super) fn has_valid_total(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> bool {
-    counter_value(store, subject).is_some()
-}
-
 /// Returns a subject's total, or `None` if its last message is not a valid counter.
-fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<BigInt> {
+pub(super) fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<BigInt> {
     let Some(last) = store.last_for_entry(subject) else {
         return Some(BigInt::default());
     };

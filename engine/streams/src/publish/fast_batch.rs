@@ -328,28 +328,20 @@ impl FastBatches {
     pub(super) fn restore(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         for _ in 0..rest.u32()? {
             let id = rest.string()?.to_vec();
-            let (batch_seq, next_ack_at, ack_interval) = (rest.u64()?, rest.u64()?, rest.u64()?);
-            let (requested_interval, count, last_seq) = (rest.u64()?, rest.u64()?, rest.u64()?);
-            let last_active_ns = rest.i64()?;
-            let (fail_on_gap, reply) = if format.has(Rule::STRICT_BATCHES) {
-                (rest.u8()? == 1, rest.string()?.to_vec())
-            } else {
-                (false, Vec::new())
+            let mut batch = FastBatch {
+                batch_seq: rest.u64()?,
+                next_ack_at: rest.u64()?,
+                ack_interval: rest.u64()?,
+                requested_interval: rest.u64()?,
+                count: rest.u64()?,
+                last_seq: rest.u64()?,
+                last_active_ns: rest.i64()?,
+                ..FastBatch::default()
             };
-            self.batches.insert(
-                id,
-                FastBatch {
-                    batch_seq,
-                    next_ack_at,
-                    ack_interval,
-                    requested_interval,
-                    count,
-                    last_seq,
-                    last_active_ns,
-                    fail_on_gap,
-                    reply,
-                },
-            );
+            if format.has(Rule::STRICT_BATCHES) {
+                (batch.fail_on_gap, batch.reply) = (rest.u8()? == 1, rest.string()?.to_vec());
+            }
+            self.batches.insert(id, batch);
         }
         Some(())
     }

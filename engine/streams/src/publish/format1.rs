@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::admission::{Admission, Candidate, Check};
 use super::atomic_batch::{check_supported, push_staged, AtomicBatches};
 use super::batch_limits::ID_BYTES_MAX;
-use super::counters::has_valid_total;
+use super::counters::counter_value;
 use super::fast_batch::{format_ack, format_error, format_gap, parse_reply, FastBatch, Operation, ACK_INTERVAL_MAX};
 use super::pub_ack::PublishOutcome;
 use super::Ingest;
@@ -50,7 +50,7 @@ pub(super) fn check_headers(
 ) -> Result<(), ApiError> {
     if config.allow_msg_counter {
         require(headers.increment.is_some(), ErrorCode::IncrementMissing)?;
-        require(has_valid_total(store, message.subject), ErrorCode::CounterBroken)?;
+        require(counter_value(store, message.subject).is_some(), ErrorCode::CounterBroken)?;
     }
     require(headers.ttl.is_none() || config.allow_msg_ttl, ErrorCode::TtlDisabled)?;
     require(!headers.schedules, ErrorCode::SchedulesDisabled)
@@ -94,15 +94,9 @@ pub(super) fn publish_fast(
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
 ) -> Result<PublishOutcome, ApiError> {
-    if !ctx.config.allow_batched {
-        return Err(ErrorCode::BatchDisabled.into());
-    }
-    let Some(parsed) = parse_reply(message.reply, Format::V1) else {
-        return Err(ErrorCode::BatchPatternInvalid.into());
-    };
-    if parsed.id.is_empty() || parsed.id.len() > ID_BYTES_MAX {
-        return Err(ErrorCode::BatchIdInvalid.into());
-    }
+    require(ctx.config.allow_batched, ErrorCode::BatchDisabled)?;
+    let parsed = parse_reply(message.reply, Format::V1).ok_or(ErrorCode::BatchPatternInvalid)?;
+    require((1..=ID_BYTES_MAX).contains(&parsed.id.len()), ErrorCode::BatchIdInvalid)?;
     let existing = batches.get(parsed.id).cloned();
     let starts = existing.is_none() || (parsed.operation == Operation::Start && parsed.batch_seq == 1);
     if starts && (parsed.batch_seq != 1 || parsed.operation == Operation::Ping) {

@@ -9,8 +9,8 @@ use super::counters::counter_payload;
 use super::dedupe::Dedupe;
 use super::republish::Republisher;
 use super::schedules::KnownZones;
-use super::validation::{check_discard_new, parse_rollup, Rollup, StagedTotals};
-use crate::api::{ApiError, ClockStep, Discard, StreamConfig, StreamContext};
+use super::validation::{check_discard_new, check_message_size, parse_rollup, Rollup, StagedTotals};
+use crate::api::{require, ApiError, ClockStep, Discard, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
@@ -134,16 +134,10 @@ impl Ingest {
             }
             _ => self.store_message(&directives.rewrite(inbound), directives.ttl, contents, ctx),
         };
-        match publish_headers.msg_id {
-            Some(id) => {
-                if ctx.config.duplicate_window > 0 {
-                    self.dedupe.add(id, seq, ctx.time_ns);
-                }
-                self.last_msg_id.clear();
-                self.last_msg_id.extend_from_slice(id);
-            }
-            None => self.last_msg_id.clear(),
+        if let Some(id) = publish_headers.msg_id.filter(|_| ctx.config.duplicate_window > 0) {
+            self.dedupe.add(id, seq, ctx.time_ns);
         }
+        self.set_last_id(publish_headers.msg_id);
         if let Some(rollup) = directives.rollup {
             roll_up(rollup, inbound.subject, seq, contents, ctx);
         }
@@ -276,15 +270,11 @@ impl Ingest {
         let config = ctx.config;
         let reject = |reason: &str| Err(ApiError::new(ErrorCode::StoreFailed, reason));
         let size = contents.store().message_size(letter.subject.len(), letter.headers.len(), letter.payload.len());
-        if config.sealed {
-            return Err(ErrorCode::StreamSealed.into());
-        }
+        require(!config.sealed, ErrorCode::StreamSealed)?;
         if !config.mirror.is_null() || config.allow_msg_counter {
             return reject("a mirror or counter stream cannot store dead letters");
         }
-        if config.max_msg_size >= 0 && (letter.headers.len() + letter.payload.len()) as i64 > config.max_msg_size {
-            return Err(ErrorCode::MessageTooLarge.into());
-        }
+        check_message_size(letter, config)?;
         if config.max_bytes > 0 && size as i64 > config.max_bytes {
             return reject("the message is larger than max_bytes");
         }

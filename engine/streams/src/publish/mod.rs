@@ -245,17 +245,14 @@ impl Publisher {
 
     /// Checks a publish without storing it, for message traces.
     pub(crate) fn dry_run(
-        &self,
+        &mut self,
         inbound: &InboundMessage<'_>,
         ingest: &Ingest,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &StreamContext<'_>,
     ) -> DryRun {
-        let mut subject = inbound.subject.to_vec();
-        if let Some(transform) = self.transform.as_ref().filter(|transform| transform.matches(inbound.subject)) {
-            let mut rng = Rng::new(contents.store().totals().last_seq);
-            transform.apply(inbound.subject, &mut |bound| rng.below(bound), &mut subject);
-        }
+        let seed = contents.store().totals().last_seq;
+        let subject = self.with_transform(inbound, seed, |_, message| message.subject.to_vec());
         let message = &InboundMessage { subject: &subject, ..*inbound };
         let headers = &PublishHeaders::parse_as(message.headers, ctx.format);
         let admission = Candidate { message, headers, staged: None }.admit(ingest, contents, ctx);

@@ -162,12 +162,12 @@ impl ScheduleIndex {
         self.by_subject.insert(Arc::clone(&schedule.subject), seq);
         self.by_due.insert((schedule.due_ns, seq));
         self.by_seq.insert(seq, schedule);
-        self.pages.on_changed(seq, |seqs| encode(&self.by_seq, seqs));
+        self.pages.on_changed(seq, &self.by_seq);
     }
 
     fn take(&mut self, seq: u64) -> Option<Schedule> {
         let schedule = self.by_seq.remove(&seq)?;
-        self.pages.on_changed(seq, |seqs| encode(&self.by_seq, seqs));
+        self.pages.on_changed(seq, &self.by_seq);
         self.restarts.remove(&seq);
         self.by_subject.remove(&schedule.subject);
         self.by_due.remove(&(schedule.due_ns, seq));
@@ -181,7 +181,7 @@ impl ScheduleIndex {
 
     pub(crate) fn save(&mut self, out: &mut Pieces) {
         Writer(out.open()).u64(self.by_seq.len() as u64);
-        self.pages.save(out, |seqs| encode(&self.by_seq, seqs));
+        self.pages.save(out, &self.by_seq);
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
@@ -216,22 +216,22 @@ struct Pages {
 
 impl Pages {
     /// Call after the schedule at `seq` was added or removed.
-    fn on_changed(&mut self, seq: u64, encode: impl Fn(RangeInclusive<u64>) -> Vec<u8>) {
+    fn on_changed(&mut self, seq: u64, schedules: &BTreeMap<u64, Schedule>) {
         // The page that has just changed is likely to change again.
         if !self.changed.contains(&(seq / PAGE_SEQS)) {
-            self.encode_down_to(CHANGED_MAX, encode);
+            self.encode_down_to(CHANGED_MAX, schedules);
             self.changed.insert(seq / PAGE_SEQS);
         }
     }
 
-    fn save(&mut self, out: &mut Pieces, encode: impl Fn(RangeInclusive<u64>) -> Vec<u8>) {
-        self.encode_down_to(0, encode);
+    fn save(&mut self, out: &mut Pieces, schedules: &BTreeMap<u64, Schedule>) {
+        self.encode_down_to(0, schedules);
         self.encoded.values().for_each(|page| out.share(page));
     }
 
-    fn encode_down_to(&mut self, changed_max: usize, encode: impl Fn(RangeInclusive<u64>) -> Vec<u8>) {
+    fn encode_down_to(&mut self, changed_max: usize, schedules: &BTreeMap<u64, Schedule>) {
         while let Some(page) = (self.changed.len() > changed_max).then(|| self.changed.pop_first()).flatten() {
-            let mut bytes = encode(page * PAGE_SEQS..=page * PAGE_SEQS + (PAGE_SEQS - 1));
+            let mut bytes = encode(schedules, page * PAGE_SEQS..=page * PAGE_SEQS + (PAGE_SEQS - 1));
             bytes.shrink_to_fit();
             self.encoded.remove(&page);
             self.encoded.extend((!bytes.is_empty()).then(|| (page, Arc::new(bytes))));

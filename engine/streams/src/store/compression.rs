@@ -10,9 +10,11 @@ use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Leve
 
 use super::damage::BlockImage;
 use super::files::{BlockStorage, FileName, LoadPriority, StorageError};
+use super::index_file::to_u32s;
 use super::record::{self, BLOCK_HEADER_BYTES};
 use super::rewrite::{Source, Task};
 use super::segment::Segment;
+use super::state_file::{has_valid_checksum, CHECKSUM_BYTES};
 use super::Store;
 use crate::encoding::binary::Reader;
 
@@ -116,11 +118,8 @@ fn read_part_table<B: BlockStorage>(blocks: &B, block: u64) -> Result<Option<(u6
     }
     let mut header = vec![0; prefix.len() + count * 4 + 4];
     blocks.read(FileName::Compressed(block), 0, &mut header)?;
-    let length = header.len() as u64;
-    let Some((body, checksum)) = header.split_last_chunk() else { return Ok(None) };
-    let mut rest = Reader(body.get(prefix.len()..).unwrap_or(&[]));
-    let ends: Option<Vec<u32>> = (0..count).map(|_| rest.u32()).collect();
-    Ok(ends.filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*checksum)).map(|ends| (length, ends)))
+    let ends = to_u32s(&header[prefix.len()..header.len() - CHECKSUM_BYTES]);
+    Ok(has_valid_checksum(&header).then_some((header.len() as u64, ends)))
 }
 
 impl<B: BlockStorage> Store<B> {

@@ -241,20 +241,16 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Returns how much of a segment's block has been written to its file.
-    fn written_bytes(&self, at: usize) -> u64 {
-        let segment = &self.segments[at];
-        let mut tails = self.unwritten_tails.iter().chain(self.has_active_block.then_some(&self.tail));
-        tails.find(|tail| tail.block == segment.block).map_or(segment.end.into(), |tail| tail.written_to())
-    }
-
     /// Notices what reading the messages would not: missing and truncated files, and damage behind the write buffer.
     pub(super) fn check_files(&mut self) {
         // A failure to list them says nothing about the files.
         if let Some(files) = (!self.options.in_memory).then(|| self.blocks.list().ok()).flatten() {
             self.compare_files(&files);
-            let active =
-                self.segments.len().checked_sub(1).filter(|&at| self.has_active_block && self.written_bytes(at) > 0);
+            let active = self
+                .segments
+                .len()
+                .checked_sub(1)
+                .filter(|&at| self.has_active_block && self.flushed_end(&self.segments[at]) > 0);
             if active.is_some_and(|at| self.examine(at).is_ok_and(|examined| !examined.unreadable.is_empty())) {
                 self.damage.suspects.insert(self.tail.block);
             }
@@ -264,7 +260,7 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn compare_files(&mut self, files: &[(FileName, u64)]) {
         let lengths: BTreeMap<FileName, u64> = files.iter().copied().collect();
         for at in 0..self.segments.len() {
-            let (block, written) = (self.segments[at].block, self.written_bytes(at));
+            let (block, written) = (self.segments[at].block, self.flushed_end(&self.segments[at]));
             let name = self.file_of(block);
             let problem = match lengths.get(&name) {
                 None if written > 0 => Some("missing"),
@@ -316,7 +312,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Verifies every live record of a segment's file, and updates the sets of unreadable messages.
     pub(super) fn examine(&mut self, at: usize) -> Result<Examined, StorageError> {
-        let (segment, written) = (&self.segments[at], self.written_bytes(at));
+        let (segment, written) = (&self.segments[at], self.flushed_end(&self.segments[at]));
         let block = segment.block;
         let index = self.try_index(segment)?;
         let extents: Vec<_> = index.live_slots().map(|slot| (segment.seq(slot), index.extent(slot))).collect();

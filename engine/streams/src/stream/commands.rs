@@ -9,7 +9,7 @@ use super::command_records::{
 use super::consumer_commands::unpin;
 use super::Stream;
 use crate::api::{
-    ApiError, Command, CommandReply, Effects, LoadResult, PurgeResult, Storage, StreamConfig, StreamContext,
+    require, ApiError, Command, CommandReply, Effects, LoadResult, PurgeResult, Storage, StreamConfig, StreamContext,
 };
 use crate::backup::{iter_messages, propose_entries};
 use crate::retention::{Contents, Loading};
@@ -32,15 +32,9 @@ impl RunningPurge {
 
 impl Purge {
     fn start(&self, contents: &mut Contents<impl BlockStorage>, ctx: &StreamContext<'_>) -> Result<(), ApiError> {
-        if ctx.config.sealed {
-            return Err(ErrorCode::StreamSealed.into());
-        }
-        if ctx.config.deny_purge {
-            return Err(ErrorCode::PurgeDenied.into());
-        }
-        if self.seq > 0 && self.keep > 0 {
-            return Err(ErrorCode::BadRequest.into());
-        }
+        require(!ctx.config.sealed, ErrorCode::StreamSealed)?;
+        require(!ctx.config.deny_purge, ErrorCode::PurgeDenied)?;
+        require(self.seq == 0 || self.keep == 0, ErrorCode::BadRequest)?;
         contents.purge(&self.filter, self.seq, self.keep, ctx);
         Ok(())
     }
@@ -53,9 +47,7 @@ impl DeleteMessage {
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
         let (seq, totals) = (self.seq, contents.store().totals());
-        if ctx.config.sealed {
-            return Err(ErrorCode::StreamSealed.into());
-        }
+        require(!ctx.config.sealed, ErrorCode::StreamSealed)?;
         if ctx.config.deny_delete {
             return Err(ApiError::new(ErrorCode::MessageDeleteFailed, "message delete not permitted"));
         }

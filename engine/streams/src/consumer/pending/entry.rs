@@ -26,7 +26,7 @@ impl Section {
 }
 
 /// A delivered, unacknowledged message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingEntry {
     /// Stream sequence.
     pub(crate) seq: u64,
@@ -53,20 +53,7 @@ pub(crate) struct PendingEntry {
 
 impl PendingEntry {
     pub(crate) fn new(seq: u64, consumer_seq: u64) -> Self {
-        Self {
-            seq,
-            consumer_seq,
-            time_ns: 0,
-            attempts: 1,
-            undelivered: 0,
-            unrecorded: 0,
-            sent_ns: 0,
-            due_ns: PARKED,
-            delay_ns: 0,
-            ack_proposed: false,
-            queued: false,
-            removed: false,
-        }
+        Self { seq, consumer_seq, attempts: 1, due_ns: PARKED, ..Self::default() }
     }
 
     /// Returns whether a delivery has been committed. Replicated state may depend only on such entries.
