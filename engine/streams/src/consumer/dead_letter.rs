@@ -63,10 +63,6 @@ impl Consumer {
         self.config.metadata.get(TARGET_KEY)?.as_str().filter(|_| self.config.ack_policy == AckPolicy::Explicit)
     }
 
-    pub(crate) fn set_dead_letter_gate(&mut self, gate: DeadLetterGate) {
-        self.dead_letter_gate = gate;
-    }
-
     #[inline]
     pub(super) fn has_dead_letter_backlog(&self) -> bool {
         self.dead_letter_gate == DeadLetterGate::Backlogged

@@ -49,7 +49,7 @@ impl Consumer {
             "a message that was passed over is in the stream, above the ack floor, and has no delivery in the log",
         )?;
         require(
-            leader.key_search.iter().all(|search| search.queues().is_consistent()),
+            leader.key_search.iter().all(|search| search.queues.is_consistent()),
             "the queues of the keys are counted correctly and within their limits",
         )?;
         require(store.confirms(&self.filter, self.tally), "the tally of matching messages is true")?;

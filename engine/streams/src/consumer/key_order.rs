@@ -59,7 +59,7 @@ impl Consumer {
     #[inline]
     pub(super) fn release_key(&mut self, seq: u64) {
         if let Some(search) = &mut self.leader.key_search {
-            search.release(seq);
+            search.queues.release(seq);
         }
     }
 
@@ -81,13 +81,13 @@ impl Consumer {
     pub(super) fn release_keys_before(&mut self, first: u64) {
         if let Some(search) = &mut self.leader.key_search {
             let purged = self.position.pending.iter().take_while(|entry| entry.seq < first);
-            purged.for_each(|entry| search.release(entry.seq));
+            purged.for_each(|entry| search.queues.release(entry.seq));
         }
     }
 
     /// Returns why the last search found no message, if nothing else can be delivered.
     pub(super) fn key_order_reason(&self) -> Option<&'static str> {
-        let no_message = self.leader.key_search.as_ref()?.no_message()?;
+        let no_message = self.leader.key_search.as_ref()?.no_message?;
         self.leader.redeliveries.is_empty().then(|| no_message.describe())
     }
 
@@ -113,7 +113,7 @@ impl Consumer {
         let Some(rule) = KeyRule::of(&self.config).filter(|_| self.is_ordered()) else { return Vec::new() };
         let oldest = self.position.pending.iter().take(SEARCHED_KEYS_MAX);
         let blocking = oldest.filter(|entry| !entry.ack_proposed).filter_map(|entry| {
-            let queued = self.leader.key_search.iter().flat_map(|search| search.queues().queued_after(entry.seq));
+            let queued = self.leader.key_search.iter().flat_map(|search| search.queues.queued_after(entry.seq));
             let waiting = queued.filter(|&seq| store.contains(seq)).count() as u64;
             let mut key = Vec::new();
             (waiting > 0 || self.is_at_max_ack_pending()).then(|| rule.read(entry.seq, store, &mut key))??;

@@ -61,7 +61,7 @@ impl<B: BlockStorage> Messages<'_, B> {
 pub(super) struct KeySearch {
     rule: KeyRule,
     seed: u64,
-    queues: KeyQueues,
+    pub(super) queues: KeyQueues,
     /// Pending messages whose keys are not known yet, the newest first.
     unread: Vec<u64>,
     /// The queues have been given every undelivered message up to this sequence.
@@ -71,7 +71,7 @@ pub(super) struct KeySearch {
     window: ReadWindow,
     key: Vec<u8>,
     /// The result of the last search.
-    no_message: Option<NoMessage>,
+    pub(super) no_message: Option<NoMessage>,
 }
 
 impl KeySearch {
@@ -89,20 +89,6 @@ impl KeySearch {
             key: Vec::new(),
             no_message: None,
         }
-    }
-
-    pub(super) fn queues(&self) -> &KeyQueues {
-        &self.queues
-    }
-
-    pub(super) fn no_message(&self) -> Option<NoMessage> {
-        self.no_message
-    }
-
-    /// Frees the key of a message that is no longer pending.
-    #[inline]
-    pub(super) fn release(&mut self, seq: u64) {
-        self.queues.release(seq);
     }
 
     /// Renews the budget. Returns true if it had cut the search short.

@@ -179,7 +179,7 @@ pub(crate) struct Consumer {
     /// The stream's last sequence at creation. Only messages up to it are replayed at their original rate.
     replay_to: u64,
     ack_prefix: Vec<u8>,
-    dead_letter_gate: DeadLetterGate,
+    pub(crate) dead_letter_gate: DeadLetterGate,
     leader: LeaderState,
     /// The registry's last subject lookup that matched this consumer.
     last_lookup: u64,

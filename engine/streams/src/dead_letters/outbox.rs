@@ -104,11 +104,11 @@ impl Outbox {
 
     /// Tells a consumer the state of its target's queue.
     pub(super) fn update_gate(&self, consumer: &mut Consumer) {
-        consumer.set_dead_letter_gate(match consumer.dead_letter_target() {
+        consumer.dead_letter_gate = match consumer.dead_letter_target() {
             None => DeadLetterGate::Off,
             Some(target) if self.backlogs(target).contains(&true) => DeadLetterGate::Backlogged,
             Some(_) => DeadLetterGate::Open,
-        });
+        };
     }
 
     pub(super) fn update_gates(&self, consumers: &mut Consumers, is_leader: bool) {
@@ -147,7 +147,7 @@ impl Outbox {
     }
 
     pub(crate) fn copied_bytes(&self) -> u64 {
-        self.queues.values().map(|queue| queue.copied_bytes() as u64).sum()
+        self.total_load().copied_bytes as u64
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -26,7 +26,7 @@ const NO_RESPONSE: &str = "the stream does not exist or has no leader";
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Load {
     letters: usize,
-    copied_bytes: usize,
+    pub(super) copied_bytes: usize,
 }
 
 impl Load {
@@ -68,10 +68,6 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn letters(&self) -> &VecDeque<Letter> {
         &self.letters
-    }
-
-    pub(super) fn copied_bytes(&self) -> usize {
-        self.copied_bytes
     }
 
     pub(super) fn load(&self) -> Load {

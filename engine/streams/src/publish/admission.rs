@@ -175,8 +175,8 @@ impl Candidate<'_> {
                 Check::ExpectedSubjectSeq => {
                     require(headers.expected_subject.is_none(), ErrorCode::ExpectedSubjectSequenceMissing)?;
                 }
-                Check::ExpectedMsgId if headers.expected_last_msg_id.is_some_and(|id| id != ingest.last_msg_id()) => {
-                    let last = String::from_utf8_lossy(ingest.last_msg_id());
+                Check::ExpectedMsgId if headers.expected_last_msg_id.is_some_and(|id| id != ingest.last_msg_id) => {
+                    let last = String::from_utf8_lossy(&ingest.last_msg_id);
                     return Err(ApiError::new(ErrorCode::WrongLastMsgId, format!("wrong last msg ID: {last}")));
                 }
                 Check::Ttl if ttl != Some(Ttl::StreamDefault) => {
@@ -193,7 +193,7 @@ impl Candidate<'_> {
                 Check::SourceHeader => require(!headers.sourced, ErrorCode::SourceHeaderDenied)?,
                 Check::Duplicate => {
                     require(!headers.msg_id.is_some_and(|id| staged.has_id(id)), ErrorCode::AtomicDuplicateId)?;
-                    if let Some(seq) = headers.msg_id.and_then(|id| ingest.find_id(id)) {
+                    if let Some(seq) = headers.msg_id.and_then(|id| ingest.dedupe.find(id)) {
                         return Ok(Admission::Duplicate(seq));
                     }
                 }

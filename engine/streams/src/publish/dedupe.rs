@@ -121,7 +121,7 @@ impl Pages {
 
 /// The message IDs within the duplicate window.
 #[derive(Debug)]
-pub(super) struct Dedupe {
+pub(crate) struct Dedupe {
     pages: Pages,
     /// One table, or `TABLES` that divide the hashes by their highest bits.
     tables: Vec<HashTable<Place>>,
@@ -148,7 +148,7 @@ impl Dedupe {
     }
 
     /// The sequence under which `id` was stored.
-    pub(super) fn find(&self, id: &[u8]) -> Option<u64> {
+    pub(crate) fn find(&self, id: &[u8]) -> Option<u64> {
         let hash = self.hash.hash_one(id) as u32;
         let places = self.tables[self.table_of(hash)].iter_hash(table_hash(hash)).filter(|place| place.hash == hash);
         let mut records = places.filter_map(|place| Record::read(&mut Reader(self.pages.bytes_at(place)?)));
@@ -156,7 +156,7 @@ impl Dedupe {
     }
 
     /// Adds an ID that is not yet present.
-    pub(super) fn add(&mut self, id: &[u8], seq: u64, time_ns: i64) {
+    pub(crate) fn add(&mut self, id: &[u8], seq: u64, time_ns: i64) {
         if self.tables.len() == 1 && self.pages.count >= SINGLE_TABLE_IDS {
             self.index_anew(TABLES);
         }
@@ -198,13 +198,13 @@ impl Dedupe {
     }
 
     /// Returns the memory that the IDs and their index take.
-    pub(super) fn footprint_bytes(&self) -> usize {
+    pub(crate) fn footprint_bytes(&self) -> usize {
         let spare = self.pages.list.back().map_or(0, |page| page.bytes.capacity() - page.bytes.len());
         self.pages.start + self.pages.bytes + spare + self.table_bytes
     }
 
     /// Returns the size of the IDs in a checkpoint.
-    pub(super) fn checkpoint_bytes(&self) -> usize {
+    pub(crate) fn checkpoint_bytes(&self) -> usize {
         self.pages.bytes
     }
 
@@ -242,7 +242,7 @@ impl Dedupe {
     }
 
     /// Copies only the first page and the last.
-    pub(super) fn save(&self, out: &mut Pieces) {
+    pub(crate) fn save(&self, out: &mut Pieces) {
         out.open().extend_from_slice(&(self.pages.count as u64).to_le_bytes());
         for (at, page) in self.pages.list.iter().enumerate() {
             match at {
@@ -253,7 +253,7 @@ impl Dedupe {
         }
     }
 
-    pub(super) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         for _ in 0..rest.u64()? {
             let Record { time_ns, seq, id } = Record::read(rest)?;
             self.add(id, seq, time_ns);

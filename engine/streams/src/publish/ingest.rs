@@ -13,7 +13,6 @@ use super::validation::{check_discard_new, check_message_size, parse_rollup, Rol
 use crate::api::{require, ApiError, ClockStep, Discard, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
-use crate::encoding::pieces::Pieces;
 use crate::encoding::times::SECOND_NS;
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Rule;
@@ -51,9 +50,9 @@ struct Deferred {
 /// Stores messages and tracks their IDs.
 #[derive(Debug)]
 pub(crate) struct Ingest {
-    dedupe: Dedupe,
+    pub(crate) dedupe: Dedupe,
     /// `Nats-Msg-Id` of the last publish; empty if it had none.
-    last_msg_id: Vec<u8>,
+    pub(super) last_msg_id: Vec<u8>,
     republisher: Option<Republisher>,
     pub(super) zones: KnownZones,
     /// Reusable buffer for rewritten headers.
@@ -192,27 +191,6 @@ impl Ingest {
         seq
     }
 
-    pub(super) fn last_msg_id(&self) -> &[u8] {
-        &self.last_msg_id
-    }
-
-    /// Returns the sequence under which `id` was stored within the duplicate window.
-    pub(super) fn find_id(&self, id: &[u8]) -> Option<u64> {
-        self.dedupe.find(id)
-    }
-
-    /// Returns whether `id` is in the duplicate window.
-    #[inline]
-    pub(crate) fn is_duplicate(&self, id: &[u8]) -> bool {
-        self.dedupe.find(id).is_some()
-    }
-
-    /// Adds an ID that is not a duplicate to the window.
-    #[inline]
-    pub(crate) fn add_id(&mut self, id: &[u8], seq: u64, time_ns: i64) {
-        self.dedupe.add(id, seq, time_ns);
-    }
-
     pub(crate) fn expire_ids(&mut self, ctx: &StreamContext<'_>) {
         self.dedupe.expire_until(ctx.time_ns.saturating_sub(ctx.config.duplicate_window));
     }
@@ -221,16 +199,6 @@ impl Ingest {
     pub(crate) fn expiry_due_ns(&self, window_ns: i64) -> Option<i64> {
         const IDLE_NS: i64 = 1_000_000_000;
         self.dedupe.oldest_of_many_ns().map(|time_ns| time_ns.saturating_add(window_ns).saturating_add(IDLE_NS))
-    }
-
-    /// Returns the memory that the duplicate window takes.
-    pub(crate) fn footprint_bytes(&self) -> u64 {
-        self.dedupe.footprint_bytes() as u64
-    }
-
-    /// Returns the size of the duplicate window in a checkpoint.
-    pub(crate) fn window_bytes(&self) -> u64 {
-        self.dedupe.checkpoint_bytes() as u64
     }
 
     pub(crate) fn on_clock_step(&mut self, step: ClockStep) {
@@ -249,14 +217,6 @@ impl Ingest {
     pub(crate) fn restore_last_id(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         self.last_msg_id = rest.string()?.to_vec();
         Some(())
-    }
-
-    pub(crate) fn save_window(&self, out: &mut Pieces) {
-        self.dedupe.save(out);
-    }
-
-    pub(crate) fn restore_window(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        self.dedupe.restore(rest)
     }
 
     /// Stores a dead letter. Unlike a publish, it is rejected if the stream would discard it at once. The fixed size

@@ -63,7 +63,7 @@ pub(super) fn store(
     }
     let headers = PublishHeaders::parse(message.headers);
     let id = headers.msg_id.filter(|_| config.duplicate_window > 0);
-    let has_known_id = id.is_some_and(|id| ingest.is_duplicate(id));
+    let has_known_id = id.is_some_and(|id| ingest.dedupe.find(id).is_some());
     let is_duplicate = if is_mirror { sourced.seq <= contents.store().totals().last_seq } else { has_known_id };
     if is_duplicate {
         return Ok(());
@@ -85,7 +85,7 @@ pub(super) fn store(
     let seq = ingest.store_message(&message, ttl, contents, ctx);
     let stored_ns = std::mem::replace(&mut ctx.time_ns, now_ns);
     if let Some(id) = id.filter(|_| !has_known_id) {
-        ingest.add_id(id, seq, stored_ns.min(now_ns));
+        ingest.dedupe.add(id, seq, stored_ns.min(now_ns));
     }
     if may_purge && !message.headers.is_empty() {
         purge_replaced(&message, headers.rollup.unwrap_or_default(), seq, contents, ctx);

@@ -70,8 +70,8 @@ impl Sourcing {
         let AttachSource { key, after_seq: seq, .. } = command;
         let Some(Source { origin, .. }) = self.sources.get_mut(key) else { return };
         let progress = self.progress.get(&key).cloned().unwrap_or_default();
-        let overlap = progress.overlap(command.identity.as_bytes(), origin.is_mirror());
-        if origin.is_mirror() && seq > progress.seq {
+        let overlap = progress.overlap(command.identity.as_bytes(), origin.is_mirror);
+        if origin.is_mirror && seq > progress.seq {
             let (identity, message) = (command.identity.as_bytes(), InboundMessage::default());
             SourcedMessage { key, seq, time_ns: 0, identity, message, previous: 0 }.propose(out);
         }
@@ -134,14 +134,14 @@ impl Sourcing {
         let outcome = if seq <= last_seq {
             Outcome::Stored
         } else if !ctx.format.has(Rule::CHECKED_SOURCING) || sourced.message.subject.is_empty() {
-            unchecked::store(&sourced, origin.is_mirror(), ingest, contents, ctx);
+            unchecked::store(&sourced, origin.is_mirror, ingest, contents, ctx);
             Outcome::Stored
         } else if previous > last_seq {
             Outcome::OutOfOrder
-        } else if origin.is_external_source() && exceeds_hop_limit(sourced.message.headers) {
+        } else if origin.is_external_source && exceeds_hop_limit(sourced.message.headers) {
             Outcome::Looped
         } else {
-            admission::store(&sourced, origin.is_mirror(), ingest, contents, ctx)
+            admission::store(&sourced, origin.is_mirror, ingest, contents, ctx)
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         };
         if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {
@@ -165,28 +165,28 @@ impl Sourcing {
     /// Resumes a source after origin sequence `seq`.
     pub(crate) fn resume(&mut self, source: usize, seq: u64) {
         if let Some(Source { origin, .. }) = self.sources.as_slice().get(source) {
-            self.progress.entry(origin.key()).or_default().resume(seq);
+            self.progress.entry(origin.key).or_default().resume(seq);
         }
     }
 
     /// Returns the progress, lag, idle time and error of all sources, or of those `like` one source configuration.
     pub(crate) fn views(&self, like: Option<&Value>, now_ns: i64) -> Vec<SourceView> {
         let source_info = |(index, Source { origin, subscription }): (usize, &Source)| {
-            let progress = self.progress.get(&origin.key()).cloned().unwrap_or_default();
+            let progress = self.progress.get(&origin.key).cloned().unwrap_or_default();
             let subscription = subscription.as_ref();
-            let error = subscription.and_then(SourceSubscription::error);
+            let error = subscription.and_then(|subscription| subscription.error.clone());
             let last = progress.last_mark().unwrap_or_default();
             SourceView {
-                key: origin.key(),
+                key: origin.key,
                 index,
-                config: origin.config().clone(),
+                config: origin.config.clone(),
                 seq: progress.seq,
                 message_seq: last.seq,
                 message_time: last.time_ns,
                 identity: String::from_utf8_lossy(&progress.identity).into(),
                 lag: subscription.map_or(0, SourceSubscription::lag),
-                active: subscription.and_then(SourceSubscription::active_ns).map_or(-1, |at_ns| now_ns - at_ns),
-                error: error.cloned(),
+                active: subscription.and_then(|subscription| subscription.active_ns).map_or(-1, |at_ns| now_ns - at_ns),
+                error,
             }
         };
         match like {

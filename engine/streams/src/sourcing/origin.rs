@@ -45,41 +45,21 @@ struct ExistingConsumer {
 #[derive(Debug)]
 pub(super) struct Origin {
     /// Stable key, independent of the source's position in the configuration.
-    key: u64,
-    is_mirror: bool,
+    pub(super) key: u64,
+    pub(super) is_mirror: bool,
     /// A source, not a mirror, whose origin is in another account or domain.
-    is_external_source: bool,
+    pub(super) is_external_source: bool,
     transforms: Vec<Transform>,
     /// The stream's own `subject_transform`, which follows those of the source.
     stream_transform: Option<Transform>,
     /// Filters and destinations, formatted for `Nats-Stream-Source`.
     filters: String,
     destinations: String,
-    fingerprint: u64,
-    config: Value,
+    pub(super) fingerprint: u64,
+    pub(super) config: Value,
 }
 
 impl Origin {
-    pub(super) fn key(&self) -> u64 {
-        self.key
-    }
-
-    pub(super) fn is_mirror(&self) -> bool {
-        self.is_mirror
-    }
-
-    pub(super) fn is_external_source(&self) -> bool {
-        self.is_external_source
-    }
-
-    pub(super) fn fingerprint(&self) -> u64 {
-        self.fingerprint
-    }
-
-    pub(super) fn config(&self) -> &Value {
-        &self.config
-    }
-
     /// Applies the source's first matching subject transform, then the stream's.
     pub(super) fn map_subject<'a>(&self, subject: &'a [u8], rng: &mut Rng) -> Cow<'a, [u8]> {
         let mut subject = Cow::Borrowed(subject);

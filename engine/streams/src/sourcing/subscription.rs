@@ -39,9 +39,9 @@ pub(super) struct SourceSubscription {
     /// Messages that the origin has yet to deliver.
     pending: u64,
     /// Time of the last message or heartbeat, or else of the first consumer.
-    active_ns: Option<i64>,
+    pub(super) active_ns: Option<i64>,
     /// Why the next message cannot be stored.
-    error: Option<ApiError>,
+    pub(super) error: Option<ApiError>,
     /// Reusable buffer.
     headers: Vec<u8>,
 }
@@ -64,14 +64,6 @@ impl SourceSubscription {
     /// Returns whether the next message waits for space in the stream.
     pub(super) fn is_blocked(&self) -> bool {
         self.backlog.is_blocked()
-    }
-
-    pub(super) fn active_ns(&self) -> Option<i64> {
-        self.active_ns
-    }
-
-    pub(super) fn error(&self) -> Option<&ApiError> {
-        self.error.as_ref()
     }
 
     /// Proposes the next message, handles a status message, or reports a gap.
@@ -111,7 +103,7 @@ impl SourceSubscription {
             &mut self.headers,
             message.headers,
             origin.source_header(label, seq, subject, identity).as_deref(),
-            origin.is_external_source(),
+            origin.is_external_source,
         );
         let subject = origin.map_subject(subject, ctx.rng);
         let message =

@@ -34,9 +34,9 @@ impl SourceTable {
     pub(super) fn configure(&mut self, origins: Vec<Origin>) {
         let mut previous = std::mem::take(self);
         for (position, origin) in origins.into_iter().enumerate() {
-            let subscription = previous.get_mut(origin.key()).and_then(|source| source.subscription.take());
-            self.by_key.entry(origin.key()).or_insert(position);
-            self.by_fingerprint.insert((origin.fingerprint(), position));
+            let subscription = previous.get_mut(origin.key).and_then(|source| source.subscription.take());
+            self.by_key.entry(origin.key).or_insert(position);
+            self.by_fingerprint.insert((origin.fingerprint, position));
             if let Some(subscription) = &subscription {
                 self.by_deliver_subject.entry(subscription.deliver_subject().into()).or_default().insert(position);
                 self.blocked.extend(subscription.is_blocked().then_some(position));

@@ -63,8 +63,8 @@ fn store_at_origin_seq(
     }
     let is_recent = ctx.time_ns.saturating_sub(time_ns) < ctx.config.duplicate_window;
     let id = id.filter(|_| key == RESTORED && identity == WITH_MESSAGE_ID && is_recent);
-    if let Some(id) = id.filter(|id| !ingest.is_duplicate(id)) {
-        ingest.add_id(id, seq, time_ns.min(ctx.time_ns));
+    if let Some(id) = id.filter(|id| ingest.dedupe.find(id).is_none()) {
+        ingest.dedupe.add(id, seq, time_ns.min(ctx.time_ns));
     }
     contents.enforce_limits(message.subject, ctx);
 }
@@ -78,11 +78,11 @@ fn store_at_next_seq(
 ) {
     let (id, ttl) = sourced.id_and_ttl(ctx.config);
     let id = id.filter(|_| ctx.config.duplicate_window > 0);
-    if id.is_some_and(|id| ingest.is_duplicate(id)) {
+    if id.is_some_and(|id| ingest.dedupe.find(id).is_some()) {
         return;
     }
     let seq = ingest.store_message(&sourced.message, ttl, contents, ctx);
     if let Some(id) = id {
-        ingest.add_id(id, seq, ctx.time_ns);
+        ingest.dedupe.add(id, seq, ctx.time_ns);
     }
 }

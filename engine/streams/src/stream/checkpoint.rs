@@ -211,7 +211,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns the bytes of message IDs that each checkpoint may write again. The others are in page files.
     pub fn message_id_bytes(&self) -> u64 {
         let inline_bytes_max = self.contents.store().page_file_bytes_min().map_or(u64::MAX, |bytes| bytes as u64);
-        self.ingest.window_bytes().min(inline_bytes_max)
+        (self.ingest.dedupe.checkpoint_bytes() as u64).min(inline_bytes_max)
     }
 
     /// See [`Store::suspect_page_files`].
@@ -239,7 +239,7 @@ impl<B: BlockStorage> Stream<B> {
         if format.has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.save_format2(&mut pieces);
         }
-        self.ingest.save_window(&mut pieces);
+        self.ingest.dedupe.save(&mut pieces);
         self.contents.consumers_mut().save(format, &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
         self.dead_letters.save(format, pieces.open());
@@ -257,7 +257,7 @@ impl<B: BlockStorage> Stream<B> {
             self.contents.save_format2(&mut schedules);
         }
         self.contents.expiry().save_deadlines(&mut deadlines);
-        self.ingest.save_window(&mut window);
+        self.ingest.dedupe.save(&mut window);
         let part = |name, save: &dyn Fn(&mut Vec<u8>)| {
             let mut bytes = Vec::new();
             save(&mut bytes);
@@ -297,7 +297,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.format().has(Rule::VERSIONED_CHECKPOINTS) {
             self.contents.restore_format2(rest)?;
         }
-        self.ingest.restore_window(rest)?;
+        self.ingest.dedupe.restore(rest)?;
         self.contents.restore_consumers(rest, self.env.setup())?;
         self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;
         self.contents.consumers_mut().restore_passed_over(self.env.format(), rest)?;

@@ -65,7 +65,7 @@ impl<B: BlockStorage> Stream<B> {
     pub fn set_leader(&mut self, is_leader: bool, now_ns: i64, out: &mut Effects) {
         if self.env.is_leader() && !is_leader {
             let (consumers, setup) = (self.contents.consumers_mut(), self.env.setup());
-            match self.leader.forwards_pulls() {
+            match self.leader.forwards_pulls {
                 true => consumers.forward_requests(setup, now_ns, out),
                 false => consumers.cancel_requests("409 Leadership Change", setup.account, out),
             }
@@ -89,7 +89,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Decides whether the end of a transfer sends the open pull requests to the next leader, or ends them.
     pub fn set_forwarding_pulls(&mut self, forwards_pulls: bool) {
-        self.leader.set_forwarding_pulls(forwards_pulls);
+        self.leader.forwards_pulls = forwards_pulls;
     }
 
     /// Proposes the deliveries that only the leader knows of, which a leadership change would forget.
@@ -101,7 +101,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Suspends delivery while the leader has not heard from a quorum. Another leader may have accepted acks meanwhile.
     pub fn set_isolated(&mut self, isolated: bool) {
-        self.leader.set_isolated(isolated);
+        self.leader.isolated = isolated;
     }
 
     /// Ends all pull requests on shutdown or stream removal, with a status such as `409 Server Shutdown`.
@@ -117,7 +117,7 @@ impl<B: BlockStorage> Stream<B> {
         match kind {
             InboundKind::DirectGet => _ = self.direct_get(&message, Freshness::Current, out),
             InboundKind::Interest => consumers.handle_interest(&message, is_leader, &mut consumer_ctx),
-            InboundKind::Pause => self.leader.set_paused(message.payload == [1]),
+            InboundKind::Pause => self.leader.paused = message.payload == [1],
             _ if !is_leader => {}
             InboundKind::DeadLetter => self.dead_letters.receive(message.payload, ctx.out),
             // The client gets no confirmation, and the message is redelivered.

@@ -16,13 +16,13 @@ const FIRING_RETRY_NS: i64 = 1_000_000_000;
 #[derive(Debug, Default)]
 pub(super) struct LeaderSchedule {
     /// Delivery is suspended for a leadership transfer.
-    transferring: bool,
+    pub(super) transferring: bool,
     /// The routers take the open pull requests to the next leader.
-    forwards_pulls: bool,
+    pub(super) forwards_pulls: bool,
     /// The router has paused its deliveries because they were about to overflow a route.
-    paused: bool,
+    pub(super) paused: bool,
     /// The leader has not heard from a quorum, so another one may be serving the consumers.
-    isolated: bool,
+    pub(super) isolated: bool,
     /// So many consumer records wait for a log that refuses entries that no more may be made.
     has_record_backlog: bool,
     /// When a time record was last proposed.
@@ -42,26 +42,6 @@ impl LeaderSchedule {
     pub(super) fn set_transferring(&mut self, transferring: bool) {
         self.transferring = transferring;
         self.forwards_pulls &= transferring;
-    }
-
-    pub(super) fn is_transferring(&self) -> bool {
-        self.transferring
-    }
-
-    pub(super) fn set_forwarding_pulls(&mut self, forwards_pulls: bool) {
-        self.forwards_pulls = forwards_pulls;
-    }
-
-    pub(super) fn forwards_pulls(&self) -> bool {
-        self.forwards_pulls
-    }
-
-    pub(super) fn set_paused(&mut self, paused: bool) {
-        self.paused = paused;
-    }
-
-    pub(super) fn set_isolated(&mut self, isolated: bool) {
-        self.isolated = isolated;
     }
 
     pub(super) fn set_record_backlog(&mut self, has_record_backlog: bool) {

@@ -37,21 +37,13 @@ pub(super) struct LogProgress {
     checkpointed: u64,
     /// Log index of the checkpoint that is being written.
     checkpointing: u64,
-    hash: u64,
-    digest: Option<Digest>,
+    pub(super) hash: u64,
+    pub(super) digest: Option<Digest>,
 }
 
 impl LogProgress {
     pub(super) fn applied(&self) -> u64 {
         self.applied
-    }
-
-    pub(super) fn running_hash(&self) -> u64 {
-        self.hash
-    }
-
-    pub(super) fn digest(&self) -> Option<Digest> {
-        self.digest
     }
 
     pub(super) fn set_applied(&mut self, index: u64) {

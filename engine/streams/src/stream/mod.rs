@@ -114,7 +114,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Returns a hash of the totals after each entry. It is equal on replicas that applied the same entries.
     pub fn running_hash(&self) -> u64 {
-        self.log.running_hash()
+        self.log.hash
     }
 
     /// Asks every replica to hash its state and the messages starting at `from`.
@@ -129,7 +129,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Like `digest`, but also if it is not complete.
     pub fn last_scan(&self) -> Option<Digest> {
-        self.log.digest()
+        self.log.digest
     }
 
     /// Returns whether a message was erased since the last call. Its payload stays in the WAL until the caller flushes
@@ -199,7 +199,7 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Estimates the memory that a memory stream takes. It is 0 for a file stream.
     pub fn footprint_bytes(&self) -> u64 {
-        let bytes = || self.contents.store().footprint_bytes() + self.ingest.footprint_bytes();
+        let bytes = || self.contents.store().footprint_bytes() + self.ingest.dedupe.footprint_bytes() as u64;
         match self.config().storage {
             Storage::Memory if self.setup().in_memory => bytes(),
             // A replicated one has its blocks on disk, and each checkpoint takes a copy of the rest.

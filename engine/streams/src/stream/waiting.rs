@@ -79,7 +79,7 @@ impl<B: BlockStorage> Stream<B> {
         let is_unconfirmed = |mut rest: Reader<'_>| {
             rest.u32().and_then(|_| AckRecord::read(&mut rest)).is_some_and(|ack| ack.reply.is_empty())
         };
-        !(self.leader.is_transferring() || self.contents.consumers().has_ordered())
+        !(self.leader.transferring || self.contents.consumers().has_ordered())
             && (proposed.is_empty() || Records(Reader(proposed)).any(|(kind, _)| kind == RecordKind::Ack))
             && Records(Reader(proposed)).all(|(kind, body)| {
                 kind == RecordKind::Deliveries || kind == RecordKind::Ack && is_unconfirmed(Reader(body))
