@@ -150,9 +150,7 @@ impl ForwardingEngine {
     fn register_account(&self, number: u32, name: &str, system: bool, slot: Option<u32>) {
         // The name must be a single argument in a control line.
         let name = name.replace(' ', "%20").replace('\t', "%09").replace('\r', "%0D").replace('\n', "%0A");
-        self.forwarder.submit(move |event_loop| {
-            event_loop.engine().register_account(number, name.as_bytes(), system, slot);
-        });
+        self.submit(move |engine, _| engine.register_account(number, name.as_bytes(), system, slot));
     }
 
     /// Removes the interest that a remote server registered in an account over this connection.
@@ -277,8 +275,7 @@ impl ForwardingEngine {
 
     /// Sends an INFO line to the connections that accept asynchronous INFO.
     fn send_info(&self, cids: Vec<u64>, info: Vec<u8>) {
-        self.forwarder
-            .submit(move |event_loop| cids.into_iter().for_each(|cid| event_loop.engine().send_async_info(cid, &info)));
+        self.submit(move |engine, _| cids.into_iter().for_each(|cid| engine.send_async_info(cid, &info)));
     }
 
     /// Replaces a connection's permissions and returns the removed subscriptions for logging.
@@ -317,10 +314,7 @@ impl ForwardingEngine {
 
     /// Changes a connection's ping and write timeout settings.
     fn set_timeouts(&self, cid: u64, ping_interval_ns: u64, overrides: In<TimeoutOverrides>) {
-        self.forwarder.submit(move |event_loop| {
-            let now_ns = event_loop.now_ns();
-            event_loop.engine().set_timeouts(cid, ping_interval_ns, overrides.0, now_ns);
-        });
+        self.submit(move |engine, now_ns| engine.set_timeouts(cid, ping_interval_ns, overrides.0, now_ns));
     }
 
     /// Replaces the import and export permissions of a server connection.

@@ -217,10 +217,8 @@ impl Checkpoints {
             let outcome = replica.on_checkpoint_written(written);
             self.handle_outcome(raft, replica, outcome);
         }
-        if replicas.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
-            // The checkpoint has found a block missing, or could not delete or overwrite something.
-            replicas.process_effects(group);
-        }
+        // The checkpoint may have found a block missing, or failed to delete or overwrite something.
+        replicas.notice_damage(group);
         if rounds == Rounds::Two {
             self.start(raft, replicas, group, Rounds::One);
         }

@@ -100,9 +100,7 @@ impl Rewrites {
 
 /// Starts the repair of what a rewrite could not read.
 fn report_damage(replicas: &mut Replicas, group: u32) {
-    if replicas.get(group).is_some_and(|replica| replica.stream().needs_repair())
-        && !replicas.repairing().contains(&group)
-    {
-        replicas.process_effects(group);
+    if !replicas.repairing().contains(&group) {
+        replicas.notice_damage(group);
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use natsfleet_core::role_link::stream_input::{self, Record};
 use natsfleet_core::role_link::stream_output::begin_forward;
 use natsfleet_driver::steps::Activity;
+use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::stream::Address;
 use natsfleet_streams::Freshness;
@@ -17,7 +18,7 @@ use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::interface::IncidentKind;
 use crate::interface::ReadCounters;
-use crate::replicas::table::{to_message, Replicas};
+use crate::replicas::table::Replicas;
 use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::wal::Raft;
 
@@ -325,11 +326,13 @@ impl Responder {
                     break;
                 }
                 let unanswered = rest;
-                let Some(record) = take_record(&mut rest) else { break };
+                let Some(record) = stream_input::decode_record(&mut rest) else { break };
+                let Record { subject, reply, headers, payload, .. } = record;
+                let request = InboundMessage { tag: 0, subject, reply, headers, payload };
                 let answered = match outcome {
-                    _ if record.reply.is_empty() => continue,
+                    _ if reply.is_empty() => continue,
                     Outcome::Answer(freshness) if may_answer => {
-                        match stream.try_direct_get(&to_message(&record, 0), freshness, self.awaits_repair, effects) {
+                        match stream.try_direct_get(&request, freshness, self.awaits_repair, effects) {
                             Ok(Some(freshness)) => Ok(freshness),
                             Err(cause) if !self.awaits_repair => Err(cause.refusal()),
                             postponed => {
@@ -348,7 +351,7 @@ impl Responder {
                     Ok(Freshness::Mirror) => self.counters.mirror += 1,
                     Err(status) => {
                         self.counters.refused += 1;
-                        effects.send(address, record.reply, b"", status, b"");
+                        effects.send(address, reply, b"", status, b"");
                     }
                 }
             }
@@ -359,12 +362,4 @@ impl Responder {
         *spent_ns += self.clock.elapsed_ns() - start_ns;
         rest.unwrap_or_default()
     }
-}
-
-/// Removes the first record, which starts with the length of its remainder.
-fn take_record<'a>(records: &mut &'a [u8]) -> Option<Record<'a>> {
-    let all = std::mem::take(records);
-    let (first, rest) = all.split_at_checked(4 + u32::from_le_bytes(*all.first_chunk()?) as usize)?;
-    *records = rest;
-    stream_input::records(first).next()
 }

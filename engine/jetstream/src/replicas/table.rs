@@ -13,7 +13,7 @@ use natsfleet_core::role_link::stream_input;
 use natsfleet_driver::steps::{note_group, Activity};
 use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::{Command, Query, StreamState};
-use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
+use natsfleet_streams::entry::{EntryBuilder, InboundMessages};
 use natsfleet_streams::formats::{Format, Rule};
 use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::raft::Role;
@@ -109,16 +109,6 @@ pub(crate) struct Replicas {
     clock_offset_ns: i64,
     clock: Clock,
     events: Arc<EventQueue>,
-}
-
-pub(super) fn to_message<'a>(record: &stream_input::Record<'a>, tag: u32) -> InboundMessage<'a> {
-    InboundMessage {
-        tag,
-        subject: record.subject,
-        reply: record.reply,
-        headers: record.headers,
-        payload: record.payload,
-    }
 }
 
 impl Replicas {
@@ -360,6 +350,13 @@ impl Replicas {
         );
     }
 
+    /// Schedules a repair if a read or a checkpoint has found damage.
+    pub(crate) fn notice_damage(&mut self, group: u32) {
+        if self.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
+            self.process_effects(group);
+        }
+    }
+
     /// Applies a role change. A follower's pending commands fail.
     pub(crate) fn set_leader(&mut self, group: u32, is_leader: bool) {
         let Some(replica) = self.by_group.get_mut(&group) else { return };
@@ -387,8 +384,8 @@ impl Replicas {
         let _step = Activity::ConsumerInput.enter();
         let now_ns = self.now_ns;
         self.update(tag >> stream_input::KIND_BITS, |stream, effects| {
-            for record in stream_input::records(batch) {
-                stream.handle_inbound(kind, to_message(&record, tag), now_ns, effects);
+            for message in InboundMessages::new(batch) {
+                stream.handle_inbound(kind, message, now_ns, effects);
             }
         });
     }
@@ -402,16 +399,16 @@ impl Replicas {
     pub(crate) fn reject_sourced(&mut self, group: u32, batch: &[u8], error: &ApiError) {
         let now_ns = self.now_ns;
         self.update(group, |stream, effects| {
-            for record in stream_input::records(batch) {
-                stream.reject_sourced(&to_message(&record, 0), error, now_ns, effects);
+            for message in InboundMessages::new(batch) {
+                stream.reject_sourced(&message, error, now_ns, effects);
             }
         });
     }
 
     pub(crate) fn reject_publishes(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
         let Some(replica) = self.by_group.get_mut(&group) else { return };
-        for record in stream_input::records(batch) {
-            replica.stream_mut().reject_publish(&to_message(&record, 0), rejection, &mut self.effects);
+        for message in InboundMessages::new(batch) {
+            replica.stream_mut().reject_publish(&message, rejection, &mut self.effects);
         }
     }
 
@@ -526,9 +523,7 @@ impl Replicas {
             return self.busy.entry(group).or_default().waiting.push(WaitingQuery { query, request_id });
         }
         let result = replica.stream_mut().start_query(query, request_id, self.now_ns);
-        if replica.stream().needs_repair() {
-            self.process_effects(group);
-        }
+        self.notice_damage(group);
         match result {
             Some(result) => self.responses.send(group, request_id, result.map(Reply::Query)),
             None => _ = self.busy.entry(group).or_default().started.insert(request_id),
@@ -540,19 +535,14 @@ impl Replicas {
         let Some(group) = self.responses.next_group() else { return };
         let _step = Activity::Query.enter_for(group);
         self.responses.continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now_ns);
-        if self.get(group).is_some_and(|replica| replica.stream().needs_repair()) {
-            self.process_effects(group);
-        }
+        self.notice_damage(group);
     }
 
     /// Returns the state of a stream that is open.
     pub(crate) fn state(&mut self, group: u32) -> Option<StreamState> {
         note_group(group);
-        let stream = self.by_group.get_mut(&group)?.stream_mut();
-        let state = stream.state();
-        if stream.needs_repair() {
-            self.process_effects(group);
-        }
+        let state = self.by_group.get_mut(&group)?.stream_mut().state();
+        self.notice_damage(group);
         Some(state)
     }
 
@@ -569,9 +559,7 @@ impl Replicas {
                 return SurveyStep { group, ..step };
             };
             let found = replica.stream_mut().survey(&mut step.after, &mut budget, now_ns);
-            if replica.stream().needs_repair() {
-                self.process_effects(group);
-            }
+            self.notice_damage(group);
             step.streams.extend((!found.is_empty()).then_some((group, found)));
             if !step.after.is_empty() {
                 return SurveyStep { group, ..step };

@@ -74,17 +74,8 @@ pub(crate) struct SnapshotTransfers {
 /// Copies a stream's current state into empty files.
 pub(crate) fn copy(from: &mut Stream<StreamFiles>, to: &mut BlockFiles) -> Result<(), StorageError> {
     let mut export = from.export()?;
-    let copied = loop {
-        match from.next_chunk(&mut export, CHUNK_BYTES) {
-            Ok(Some(bytes)) => {
-                if let Err(fault) = import(to, &bytes) {
-                    break Err(fault);
-                }
-            }
-            Ok(None) => break Ok(()),
-            Err(fault) => break Err(fault),
-        }
-    };
+    let mut chunks = std::iter::from_fn(|| from.next_chunk(&mut export, CHUNK_BYTES).transpose());
+    let copied = chunks.try_for_each(|chunk| import(to, &chunk?).map(drop));
     from.end_export(export);
     copied
 }

@@ -74,7 +74,7 @@ pub(crate) fn node(
         total_bytes,
         free_bytes,
         wal_bytes: wal.bytes(),
-        fsync: wal.fsync_latency.report(),
+        fsync: wal.fsync_latency.clone(),
         index_cache_bytes: indexes.used_bytes() as u64,
         index_loads: indexes.loads(),
     };

@@ -19,7 +19,7 @@ use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
 use super::file_cache::{FileCache, FileKey};
-use super::file_system::{copy_up, create_directory, sync_directory, FILE_MODE};
+use super::file_system::{copy_up, create_directory, if_found, sync_directory, FILE_MODE};
 use super::page_cache::{self, Loads};
 use super::wal_files::WAL_DIRECTORY;
 use natsfleet_driver::sys::{fill_random, lock};
@@ -316,10 +316,7 @@ impl BlockFiles {
 
     /// Atomically replaces a file, if it still exists, with a copy under the current key. Damaged records stay damaged.
     pub(crate) fn rewrite(&self, name: FileName) -> io::Result<()> {
-        let content = match self.open_file(name, false) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            content => content?,
-        };
+        let Some(content) = if_found(self.open_file(name, false))? else { return Ok(()) };
         if !content.needs_rewrite() {
             return Ok(());
         }
@@ -500,10 +497,9 @@ impl BlockStorage for BlockFiles {
             self.with_file(name, false, |file| if file.is_authenticated() { file.destroy() } else { Ok(()) })?;
         }
         self.close_cached(name);
-        match fs::remove_file(self.directory.join(name.to_string())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(to_storage_error(&error)),
-            _ => Ok(()),
-        }
+        if_found(fs::remove_file(self.directory.join(name.to_string())))
+            .map(drop)
+            .map_err(|error| to_storage_error(&error))
     }
 
     /// Makes a hard link, which needs no space and keeps an encrypted file as it is.

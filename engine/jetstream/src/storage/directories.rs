@@ -19,7 +19,7 @@ use super::checkpoint_files::{self, Finding};
 use super::encryption::Keys;
 use super::failures::Failures;
 use super::file_cache::FileCache;
-use super::file_system::{create_directory, is_layered, sync_directory};
+use super::file_system::{create_directory, if_found, is_layered, sync_directory};
 use super::manifest::{Manifest, SharedManifest};
 use natsfleet_driver::sys::lock;
 
@@ -46,10 +46,7 @@ pub(crate) fn worker_of(group: u32, workers: usize) -> usize {
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_found(fs::remove_dir_all(directory)).map(drop)
 }
 
 impl StreamDirs {
@@ -164,10 +161,8 @@ impl StreamDirs {
 
     /// Lists the entries of the directory that holds the streams.
     fn names(&self) -> io::Result<Vec<String>> {
-        match fs::read_dir(&self.streams) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect(),
-        }
+        let entries = if_found(fs::read_dir(&self.streams))?.into_iter().flatten();
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into())).collect()
     }
 
     /// Lists the groups that have files on disk.
@@ -217,10 +212,8 @@ impl StreamDirs {
     }
 
     fn files(&self, group: u32) -> io::Result<Vec<FileName>> {
-        let entries = match fs::read_dir(self.path(group)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?.collect::<io::Result<Vec<_>>>()?,
-        };
+        let entries =
+            if_found(fs::read_dir(self.path(group)))?.into_iter().flatten().collect::<io::Result<Vec<_>>>()?;
         Ok(entries.iter().filter_map(|entry| FileName::parse(entry.file_name().to_str()?)).collect())
     }
 
@@ -267,10 +260,7 @@ impl StreamDirs {
 
     /// Makes the creation and removal of directories durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        match sync_directory(&self.streams) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            synced => synced,
-        }
+        if_found(sync_directory(&self.streams)).map(drop)
     }
 
     /// Calls `done` on another thread, once the directories that were discarded so far are durably removed.

@@ -15,7 +15,7 @@ use std::path::Path;
 use natsfleet_streams::store::FileName;
 
 use super::encryption::{EncryptedFile, Patch};
-use super::file_system::{sync_directory, FILE_MODE};
+use super::file_system::{if_found, sync_directory, FILE_MODE};
 
 const FILE: &str = "erase.journal";
 
@@ -80,10 +80,7 @@ impl Journal {
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_file(directory.join(FILE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    if_found(fs::remove_file(directory.join(FILE))).map(drop)
 }
 
 /// Replaces `ranges` of a file with zeros and syncs it. The caller must then sync the directory.
@@ -105,10 +102,7 @@ pub(super) fn erase(
 
 /// Completes an interrupted erasure.
 pub(super) fn replay(directory: &Path, open: impl FnOnce(FileName) -> io::Result<EncryptedFile>) -> io::Result<()> {
-    let bytes = match fs::read(directory.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        bytes => bytes?,
-    };
+    let Some(bytes) = if_found(fs::read(directory.join(FILE)))? else { return Ok(()) };
     if let Some(journal) = Journal::decode(&bytes) {
         match open(journal.name) {
             Ok(content) if content.is_authenticated() && content.header() == journal.header => {

@@ -65,3 +65,11 @@ pub(super) fn copy_up(directory: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Turns the error for a missing file or directory into `None`.
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
+use super::file_system::if_found;
+
 /// Identifies a file or directory. The creation time tells a reused inode number apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Identity {
@@ -35,11 +37,7 @@ impl Fingerprint {
 
     /// Returns `None` if nothing is at `path`.
     pub(super) fn of(path: &Path) -> io::Result<Option<Self>> {
-        match fs::metadata(path) {
-            Ok(metadata) => Ok(Some(Self::new(&metadata))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(if_found(fs::metadata(path))?.as_ref().map(Self::new))
     }
 }
 

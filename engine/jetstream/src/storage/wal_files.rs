@@ -35,7 +35,7 @@ use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
 use super::file_system::{create_directory, has_holes, overwrite_in_place, FILE_MODE};
-use super::latency::Histogram;
+use super::latency::LatencyReport;
 use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
 use natsfleet_driver::sys::lock;
@@ -99,7 +99,7 @@ pub struct WalDir {
     average_write_bytes: usize,
     /// Space for when the disk is full.
     pub(crate) reserve: Option<Reserve>,
-    pub(crate) fsync_latency: Histogram,
+    pub(crate) fsync_latency: LatencyReport,
     /// Where the WAL's extent is recorded.
     pub(crate) manifest: Option<SharedManifest>,
     pub(crate) failures: Failures,
@@ -159,7 +159,7 @@ impl WalDir {
             offload: OffloadPolicy::default(),
             average_write_bytes: 0,
             reserve: None,
-            fsync_latency: Histogram::default(),
+            fsync_latency: LatencyReport::new(),
             manifest: None,
             failures: Failures::default(),
         })

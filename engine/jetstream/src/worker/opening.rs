@@ -82,9 +82,7 @@ impl StreamWorker {
         }
         let Some(replica) = self.replicas.get(group) else { return self.events.respond_not_found(request_id) };
         let role = if replica.is_in_memory() { Some(Role::Leader) } else { self.raft.role(group) };
-        if replica.stream().needs_repair() {
-            self.replicas.process_effects(group);
-        }
+        self.replicas.notice_damage(group);
         self.events.reply(request_id, OperationReply::Done(()));
         role.into_iter().for_each(|role| self.handle_role_change(group, role));
     }
