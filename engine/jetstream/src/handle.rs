@@ -24,9 +24,12 @@ use crate::worker::StreamWorker;
 pub struct Streams {
     exchange: Arc<Exchange>,
     events: Arc<EventQueue>,
-    peer_id: PeerId,
-    has_meta_group: bool,
-    groups: Vec<u32>,
+    /// The peer ID that this node uses in new groups. It changes if the WAL is lost.
+    pub peer_id: PeerId,
+    /// Whether the WAL contained the meta group at startup.
+    pub has_meta_group: bool,
+    /// The stream groups that had local data at startup.
+    pub groups: Vec<u32>,
     api_counts: AnsweredCounts,
     led_usage: LedUsage,
     stall_gauge: StallGauge,
@@ -63,21 +66,6 @@ impl Streams {
             stall_gauge,
             thread: Some(thread),
         })
-    }
-
-    /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
-    pub fn peer_id(&self) -> PeerId {
-        self.peer_id
-    }
-
-    /// Returns true if the WAL contained the meta group at startup.
-    pub fn has_meta_group(&self) -> bool {
-        self.has_meta_group
-    }
-
-    /// Returns the stream groups that had local data at startup.
-    pub fn groups(&self) -> &[u32] {
-        &self.groups
     }
 
     /// Returns how many counted API requests of each account the worker has answered since the last call.

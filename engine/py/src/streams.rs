@@ -89,19 +89,19 @@ impl StreamWorker {
     /// The peer ID that this node uses in new groups.
     #[getter]
     fn peer_id(&self) -> Out<PeerId> {
-        Out(self.streams.peer_id())
+        Out(self.streams.peer_id)
     }
 
     /// Whether the WAL contained the meta group at startup.
     #[getter]
     fn has_meta_group(&self) -> bool {
-        self.streams.has_meta_group()
+        self.streams.has_meta_group
     }
 
     /// The stream groups that had local data at startup. Some may since have been deleted.
     #[getter]
     fn groups(&self) -> Vec<u32> {
-        self.streams.groups().to_vec()
+        self.streams.groups.clone()
     }
 
     /// A descriptor that is readable while events are pending.

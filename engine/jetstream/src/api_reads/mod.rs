@@ -61,7 +61,7 @@ struct AccountQueue {
 
 /// The API reads of all accounts.
 pub(crate) struct ApiReads {
-    grants: Grants,
+    pub(crate) grants: Grants,
     responder: Responder,
     info_limit: usize,
     request_limit: usize,
@@ -70,7 +70,7 @@ pub(crate) struct ApiReads {
     output: BTreeMap<u32, usize>,
     renewed_ns: u64,
     due_ns: Option<u64>,
-    counts: AnsweredCounts,
+    pub(crate) counts: AnsweredCounts,
     clock: Clock,
 }
 
@@ -90,18 +90,10 @@ impl ApiReads {
         }
     }
 
-    pub(crate) fn counts(&self) -> AnsweredCounts {
-        self.counts.clone()
-    }
-
     /// Revokes all grants, and sets the encoder of audit advisories and the limits on each account's waiting reads.
     pub(crate) fn configure(&mut self, audit: AuditEncoder, info_limit: usize, request_limit: usize) {
         self.responder = Responder::new(audit);
         (self.grants, self.info_limit, self.request_limit) = (Grants::default(), info_limit, request_limit);
-    }
-
-    pub(crate) fn grants_mut(&mut self) -> &mut Grants {
-        &mut self.grants
     }
 
     /// Queues, declines or rejects an account's new requests.

@@ -277,7 +277,7 @@ impl Scrubber {
                 // A replica that has been rebuilt meanwhile has no digest.
                 for DigestReport { group, .. } in decode_reports(reports) {
                     if replicas.get(group).is_some_and(|replica| replica.stream().last_scan().is_some()) {
-                        replicas.mark_damaged(group);
+                        replicas.damaged.insert(group);
                     }
                 }
             }
@@ -315,7 +315,7 @@ impl Scrubber {
         };
         for (node, _) in hashes.into_iter().filter(|(_, hash)| *hash != majority_hash) {
             match node == raft.peer_id().node {
-                true => replicas.mark_damaged(report.group),
+                true => _ = replicas.damaged.insert(report.group),
                 false => self.send(replicas, node, MISMATCH, &[report]),
             }
         }
@@ -330,22 +330,22 @@ impl Scrubber {
         transfers: &mut LeaderTransfers,
         unrepairable: impl Iterator<Item = u32>,
     ) {
-        for group in unrepairable.chain(replicas.damaged().clone()) {
+        for group in unrepairable.chain(replicas.damaged.clone()) {
             match raft.role(group) {
                 Some(Role::Follower(Some(leader))) => {
                     self.send(replicas, leader.node, REBUILD_REQUEST, &[DigestReport { group, entry: 0, hash: 0 }]);
                 }
-                Some(Role::Leader) if !replicas.damaged().contains(&group) => {}
+                Some(Role::Leader) if !replicas.damaged.contains(&group) => {}
                 Some(Role::Leader)
                     if raft.status(group, self.clock.elapsed_ns()).is_some_and(|view| view.followers.is_empty()) =>
                 {
                     // It is now the only copy.
-                    replicas.clear_damaged(group);
+                    replicas.damaged.remove(&group);
                 }
                 Some(Role::Leader) => transfers.start(raft, replicas, group, 0),
                 Some(_) => {}
                 None => {
-                    replicas.clear_damaged(group);
+                    replicas.damaged.remove(&group);
                 }
             }
         }
@@ -366,7 +366,7 @@ impl Scrubber {
         let healthy = view.followers.iter().filter(|other| other.peer != peer).filter(is_current).count() + 1;
         // With two replicas, the group recovers from the leader's copy alone.
         let has_quorum =
-            healthy > view.voters.len() / 2 || (view.voters.len() == 2 && !replicas.damaged().contains(&report.group));
+            healthy > view.voters.len() / 2 || (view.voters.len() == 2 && !replicas.damaged.contains(&report.group));
         if has_quorum && self.is_verified(replicas, report.group) {
             self.rebuilding.insert(report.group, peer);
             self.send(replicas, node, REBUILD_GRANT, &[report]);

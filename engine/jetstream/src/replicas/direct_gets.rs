@@ -226,7 +226,7 @@ impl DirectGets {
 
     /// Tells the control plane which replicas should start or stop receiving requests.
     pub(crate) fn report_readable(&mut self, raft: &Raft, replicas: &Replicas, changed: &mut Vec<u32>) {
-        let damaged = replicas.damaged() | replicas.repairing();
+        let damaged = &replicas.damaged | replicas.repairing();
         changed.extend(self.damaged.symmetric_difference(&damaged));
         self.damaged = damaged;
         for group in changed.drain(..) {
@@ -262,7 +262,7 @@ impl DirectGets {
 }
 
 fn is_intact(replicas: &Replicas, group: u32) -> bool {
-    replicas.contains(group) && !replicas.damaged().contains(&group) && !replicas.repairing().contains(&group)
+    replicas.contains(group) && !replicas.damaged.contains(&group) && !replicas.repairing().contains(&group)
 }
 
 fn has_left(raft: &Raft, replicas: &Replicas, group: u32) -> bool {
@@ -302,7 +302,7 @@ impl Responder {
         let _step = Activity::DirectGet.enter_for(group);
         // A leader that differs from the others answers until one of them takes over.
         let may_answer =
-            replicas.get(group).is_some_and(|replica| replica.is_leader()) || !replicas.damaged().contains(&group);
+            replicas.get(group).is_some_and(|replica| replica.is_leader()) || !replicas.damaged.contains(&group);
         let (start_ns, spent_ns) = (self.clock.elapsed_ns(), self.spent_ns.entry(group).or_default());
         let (room, end_ns) = match outcome {
             Outcome::Answer(_) if replicas.is_busy(group) => (0, 0),

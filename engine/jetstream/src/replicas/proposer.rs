@@ -37,7 +37,7 @@ pub(crate) struct Proposer {
     delayed_due_ns: Option<u64>,
     uncommitted_bytes_max: usize,
     /// The format at which the cluster was finalized.
-    format: Format,
+    pub(crate) format: Format,
     exchange: Arc<Exchange>,
     clock: Clock,
     events: Arc<EventQueue>,
@@ -56,14 +56,6 @@ impl Proposer {
             clock,
             events,
         }
-    }
-
-    pub(crate) fn format(&self) -> Format {
-        self.format
-    }
-
-    pub(crate) fn set_format(&mut self, format: Format) {
-        self.format = format;
     }
 
     /// Lowers the threshold for queueing entries on a node with little memory.

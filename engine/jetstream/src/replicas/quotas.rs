@@ -106,7 +106,7 @@ pub(crate) struct Quotas {
     remote: HashMap<u32, StreamUsage>,
     /// Streams of limited accounts whose size or leadership changed since `take_changes`.
     changed: BTreeSet<u32>,
-    led_usage: LedUsage,
+    pub(crate) led_usage: LedUsage,
 }
 
 impl Quotas {
@@ -179,10 +179,6 @@ impl Quotas {
         if let Some(tier) = account.tiers.get_mut(tier_index(replicas)) {
             tier.add(storage, sign * bytes as i64);
         }
-    }
-
-    pub(crate) fn led_usage(&self) -> &LedUsage {
-        &self.led_usage
     }
 
     /// Returns the bytes in this node's replicas, for the accounts that have any.

@@ -37,7 +37,7 @@ pub(crate) struct Replica {
     /// The last write of messages failed, and the failure has been logged.
     has_write_error: bool,
     /// The stream could not apply a committed entry, and applies no later one.
-    is_stopped: bool,
+    pub(crate) is_stopped: bool,
     /// Reserved space was released for its checkpoint, which has not succeeded since.
     has_used_reserve: bool,
     /// The WAL may discard entries up to this index.
@@ -260,14 +260,6 @@ impl Replica {
     /// Returns true if messages or checkpoints cannot be written although the disk has space.
     pub(crate) fn is_unwritable(&self) -> bool {
         self.has_write_error || self.must_retry_checkpoint()
-    }
-
-    pub(crate) fn stop(&mut self) {
-        self.is_stopped = true;
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.is_stopped
     }
 
     /// Replaces the stream with one opened from a snapshot.

@@ -19,8 +19,8 @@ use natsfleet_streams::raft::ReadTicket;
 use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{
-    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, QueryAnswer, Storage, Stream,
-    SurveyBudget, CLOCK_STEP_NS,
+    Address, ApiError, DueSchedules, Effects, InboundKind, OpenBatches, QueryAnswer, Storage, Stream, SurveyBudget,
+    CLOCK_STEP_NS,
 };
 
 use crate::clock::Clock;
@@ -76,11 +76,11 @@ pub(crate) struct Replicas {
     /// Buffers of outgoing messages that precede those in `effects`.
     earlier_output: Vec<Vec<u8>>,
     quotas: Quotas,
-    memory: MemoryBudget,
+    pub(crate) memory: MemoryBudget,
     /// The request that waits for the next change in `quotas`.
     usage_request: Option<u64>,
     responses: Responses,
-    batch_quota: BatchQuota,
+    pub(crate) batch_quota: BatchQuota,
     buffer_pool: BufferPool,
     /// Stream timers. An item is stale if its stream has been rescheduled.
     timers: BinaryHeap<Reverse<(i64, u32)>>,
@@ -97,11 +97,11 @@ pub(crate) struct Replicas {
     /// Streams that take no entries until another thread has written their files.
     held: BTreeSet<u32>,
     /// Streams that must be rebuilt from other replicas.
-    damaged: BTreeSet<u32>,
+    pub(crate) damaged: BTreeSet<u32>,
     /// Streams with unreadable messages.
     repairing: BTreeSet<u32>,
     /// The node's default for streams that do not choose how gets are answered.
-    reads_locally: bool,
+    pub(crate) reads_locally: bool,
     advisory_ids: Rng,
     /// The wall clock at the start of this iteration.
     now_ns: i64,
@@ -182,10 +182,6 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn memory_budget(&mut self) -> &mut MemoryBudget {
-        &mut self.memory
-    }
-
     pub(crate) fn quotas(&self) -> &Quotas {
         &self.quotas
     }
@@ -211,14 +207,6 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn set_batch_limits(&mut self, limits: BatchLimits) {
-        self.batch_quota.limits = limits;
-    }
-
-    pub(crate) fn set_local_reads(&mut self, by_default: bool) {
-        self.reads_locally = by_default;
-    }
-
     /// Registers a message get, or these direct gets. Returns `None` if this replica can answer at once.
     pub(crate) fn request_read(&self, raft: &mut Raft, group: u32, direct_gets: &[u8]) -> Option<ReadTicket> {
         let is_local = self.get(group).is_some_and(|replica| {
@@ -228,18 +216,6 @@ impl Replicas {
             true => None,
             false => raft.request_read(group),
         }
-    }
-
-    pub(crate) fn damaged(&self) -> &BTreeSet<u32> {
-        &self.damaged
-    }
-
-    pub(crate) fn mark_damaged(&mut self, group: u32) {
-        self.damaged.insert(group);
-    }
-
-    pub(crate) fn clear_damaged(&mut self, group: u32) {
-        self.damaged.remove(&group);
     }
 
     pub(crate) fn repairing(&self) -> &BTreeSet<u32> {

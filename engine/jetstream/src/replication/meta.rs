@@ -23,7 +23,8 @@ type MetaSnapshot = (u64, Arc<Vec<u8>>);
 pub(crate) struct MetaGroup {
     /// The state last persisted by the control plane.
     stored: MetaSnapshot,
-    applied: u64,
+    /// The last index reported to the control plane.
+    pub(crate) applied: u64,
     /// Snapshots being sent, by follower.
     outgoing: BTreeMap<PeerId, MetaSnapshot>,
     /// The partly received snapshot.
@@ -33,7 +34,7 @@ pub(crate) struct MetaGroup {
     /// Term and request ID of local proposals, by index.
     proposed: BTreeMap<u64, (u64, u64)>,
     /// The group was recovered from the WAL, and its replay waits for the stored state.
-    awaits_state: bool,
+    pub(crate) awaits_state: bool,
     /// The WAL was found damaged at startup.
     is_wal_damaged: bool,
     clock: Clock,
@@ -70,10 +71,6 @@ impl MetaGroup {
         }
     }
 
-    pub(crate) fn awaits_state(&self) -> bool {
-        self.awaits_state
-    }
-
     /// Records a commit. Returns the request IDs of proposals that another leader overwrote.
     pub(crate) fn on_committed(&mut self, index: u64, term: u64) -> BTreeSet<u64> {
         self.applied = index;
@@ -84,11 +81,6 @@ impl MetaGroup {
             .filter(|(at, (proposed_term, _))| (*at, *proposed_term) != (index, term))
             .map(|(_, (_, request_id))| request_id)
             .collect()
-    }
-
-    /// Returns the last index reported to the control plane.
-    pub(crate) fn applied(&self) -> u64 {
-        self.applied
     }
 
     /// Takes the request IDs of all uncommitted proposals.

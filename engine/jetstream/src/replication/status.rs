@@ -43,7 +43,7 @@ pub(crate) fn group(raft: &Raft, replicas: &Replicas, meta: &MetaGroup, group: u
         term: view.term,
         vote: view.vote,
         commit: view.commit,
-        applied: replicas.get(group).map_or_else(|| meta.applied(), |replica| replica.stream().applied()),
+        applied: replicas.get(group).map_or_else(|| meta.applied, |replica| replica.stream().applied()),
         compacted: view.compacted,
         last: view.last,
         last_term: view.last_term,
@@ -94,13 +94,13 @@ pub(crate) fn unhealthy(
         Unhealthy::NotVoter => (group, ReplicaProblem::NotVoter),
         Unhealthy::Behind => (group, ReplicaProblem::Behind),
     });
-    let damaged = replicas.damaged().iter().map(|group| (*group, ReplicaProblem::Damaged));
+    let damaged = replicas.damaged.iter().map(|group| (*group, ReplicaProblem::Damaged));
     let repairing = replicas.repairing().iter().filter_map(|&group| match replicas.get(group)?.stream() {
         stream if stream.is_corrupt() => Some((group, ReplicaProblem::Damaged)),
         stream => stream.store().read_error().map(|_| (group, ReplicaProblem::ReadErrors)),
     });
     let failed = replicas.iter().filter_map(|(group, replica)| match replica {
-        _ if replica.is_stopped() => Some((group, ReplicaProblem::Stopped)),
+        _ if replica.is_stopped => Some((group, ReplicaProblem::Stopped)),
         _ => replica.is_unwritable().then_some((group, ReplicaProblem::Unwritable)),
     });
     // Raft counts the entries that a busy stream is still applying as applied.

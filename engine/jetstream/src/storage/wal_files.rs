@@ -4,7 +4,7 @@
 //! transaction each time. Segments are therefore preallocated, zero-filled ahead of the write position, and recycled.
 //! On btrfs they also get the no-copy flag, without which every write would need new space.
 //!
-//! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
+//! With `writes_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
 //! on this thread or on the WAL thread.
 
 mod damage;
@@ -85,7 +85,8 @@ pub struct WalDir {
     recycles: bool,
     /// The disk is full, so the space of a removed file is needed at once.
     pub(crate) needs_space: bool,
-    writes_through: bool,
+    /// Future plaintext segments bypass the page cache. This suits a WAL that syncs every write.
+    pub(crate) writes_through: bool,
     /// The active segment's number and output, if writes go through.
     output: Option<(u64, SegmentOutput)>,
     /// Operations that have not been performed or submitted yet.
@@ -163,11 +164,6 @@ impl WalDir {
             manifest: None,
             failures: Failures::default(),
         })
-    }
-
-    /// Bypasses the page cache for future plaintext segments. This suits a WAL that syncs every write.
-    pub(crate) fn write_through(&mut self, is_enabled: bool) {
-        self.writes_through = is_enabled;
     }
 
     /// Lets writes run on another thread, which calls `on_done` after each.
@@ -609,7 +605,7 @@ mod tests {
         let directory = temp_dir("background");
         let settings = RaftConfig { segment_bytes: 300_001, segments_kept: 100, ..RaftConfig::new(1, 7) };
         let mut files = WalDir::open(&directory, Keys::default()).unwrap();
-        files.write_through(true);
+        files.writes_through = true;
         files.start_thread(|| {}).unwrap();
         let (mut raft, _) = MultiRaft::open(files, settings.clone(), 1).unwrap();
         raft.create(5, &[raft.peer_id()], 1);

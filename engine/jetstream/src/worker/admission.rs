@@ -74,7 +74,7 @@ impl StreamWorker {
     }
 
     fn propose_publishes(&mut self, group: u32, batch: &[u8]) {
-        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
+        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format);
         if is_entry_full {
             self.proposer.propose(&mut self.raft, &mut self.replicas, group);
         }
@@ -138,7 +138,7 @@ impl StreamWorker {
             self.replicas.quotas().check(account, config.num_replicas, storage, bytes + waiting, writer);
         if rejection.is_none() && storage == Storage::Memory {
             let unapplied = waiting + self.raft.buffered_bytes(group) as u64;
-            rejection = self.replicas.memory_budget().check(bytes + unapplied, |text| self.events.warn(text));
+            rejection = self.replicas.memory.check(bytes + unapplied, |text| self.events.warn(text));
         }
         if rejection.is_some() || bypasses_wal {
             return rejection;

@@ -134,7 +134,7 @@ impl StreamWorker {
         self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
             // The next `Ready` reports that a stopped replica has stepped down.
-            if role != Role::Leader || !self.replicas.get(group).is_some_and(|replica| replica.is_stopped()) {
+            if role != Role::Leader || !self.replicas.get(group).is_some_and(|replica| replica.is_stopped) {
                 self.handle_role_change(group, role);
             }
         }
@@ -170,11 +170,11 @@ impl StreamWorker {
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.stream().applied() < index) else {
             return true;
         };
-        if replica.is_stopped() {
+        if replica.is_stopped {
             return false;
         }
         let Err(reason) = replica.stream().check_entry(data) else { return true };
-        replica.stop();
+        replica.is_stopped = true;
         self.raft.stop(group, index - 1, self.clock.elapsed_ns());
         self.direct_gets.remove(&mut self.replicas, group);
         self.events.report_incident(group, Incident { index, reason, ..IncidentKind::Stopped.bare() });
@@ -189,10 +189,10 @@ impl StreamWorker {
             Notice::Recovered { group, last } => {
                 self.events.report_incident(group, Incident { last, ..IncidentKind::Recovered.bare() })
             }
-            Notice::UnsyncedTail { group } => self.lifecycle.mark_unsynced(group),
+            Notice::UnsyncedTail { group } => _ = self.lifecycle.unsynced.insert(group),
             Notice::Diverged { group: META } => self.events.report_incident(META, IncidentKind::Diverged.bare()),
             Notice::Diverged { group } => {
-                self.lifecycle.mark_diverged(group);
+                self.lifecycle.diverged.insert(group);
                 self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
             }
             Notice::CatchUpGivenUp { group, node, cause } => {
@@ -262,7 +262,7 @@ impl PayloadPlanner for BlockPlanner<'_> {
     }
 
     fn plan(&mut self, group: u32, entries: &[UnappliedEntry<'_>]) -> Vec<PayloadPlan> {
-        let replica = self.replicas.get_mut(group).filter(|replica| !replica.is_stopped());
+        let replica = self.replicas.get_mut(group).filter(|replica| !replica.is_stopped);
         replica.map_or_else(Vec::new, |replica| replica.stream_mut().plan_blocks(entries, PLAN_LIMITS))
     }
 }

@@ -13,7 +13,7 @@ impl StreamWorker {
             return;
         }
         for group in self.scrubber.handle_message(&self.raft, &mut self.replicas, sender, message) {
-            let reason = if self.replicas.damaged().contains(&group) {
+            let reason = if self.replicas.damaged.contains(&group) {
                 "its content differs from that of the other replicas"
             } else if self.repairs.wanting_rebuild().any(|other| other == group) {
                 "its content is damaged, and the other replicas cannot supply the single messages"
@@ -21,7 +21,7 @@ impl StreamWorker {
                 continue;
             };
             if self.lifecycle.rebuild(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, reason) {
-                self.replicas.clear_damaged(group);
+                self.replicas.damaged.remove(&group);
                 self.repairs.restart(group);
             }
         }
@@ -35,7 +35,7 @@ impl StreamWorker {
 
     /// Lets an elected replica lead, if it has had to wait and need not any longer.
     pub(super) fn lead_if_caught_up(&mut self, group: u32) {
-        let is_waiting = self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped());
+        let is_waiting = self.replicas.get(group).is_some_and(|replica| !replica.is_leader() && !replica.is_stopped);
         if is_waiting && self.raft.role(group) == Some(Role::Leader) && !self.must_wait_to_lead(group) {
             self.handle_role_change(group, Role::Leader);
         }

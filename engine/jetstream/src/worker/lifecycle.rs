@@ -57,9 +57,9 @@ pub(super) struct Lifecycle {
     /// Stream groups recovered from the WAL that have not been opened yet.
     recovered: BTreeSet<u32>,
     /// Those of them that may have lost acknowledged entries, because they had a sync interval.
-    unsynced: BTreeSet<u32>,
+    pub(super) unsynced: BTreeSet<u32>,
     /// Diverged streams that could not be quarantined yet.
-    diverged: BTreeSet<u32>,
+    pub(super) diverged: BTreeSet<u32>,
     /// Group and request IDs of removed streams whose files are not yet deleted.
     removed: Vec<(u32, u64)>,
     /// A background thread still writes to the directory of one of them.
@@ -119,18 +119,6 @@ impl Lifecycle {
     /// Returns true once every stream in the WAL has been opened or removed.
     pub(super) fn all_open(&self) -> bool {
         self.recovered.is_empty()
-    }
-
-    pub(super) fn has_diverged(&self) -> bool {
-        !self.diverged.is_empty()
-    }
-
-    pub(super) fn mark_unsynced(&mut self, group: u32) {
-        self.unsynced.insert(group);
-    }
-
-    pub(super) fn mark_diverged(&mut self, group: u32) {
-        self.diverged.insert(group);
     }
 
     /// Returns the stream groups that have WAL entries or files on this node.

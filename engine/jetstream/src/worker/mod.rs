@@ -133,7 +133,7 @@ impl StreamWorker {
         files.manifest = Some(Arc::clone(&manifest));
         let failures = lock(&manifest).failures();
         files.failures = failures.clone();
-        files.write_through(node.sync_interval.is_zero());
+        files.writes_through = node.sync_interval.is_zero();
         let reserve = files.reserve.insert(Reserve::open(&node.directory, failures)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
         let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
@@ -200,7 +200,7 @@ impl StreamWorker {
 
     /// Returns true if the meta group was recovered from the WAL.
     pub(crate) fn has_meta_group(&self) -> bool {
-        self.meta.awaits_state()
+        self.meta.awaits_state
     }
 
     /// Returns the stream groups that have WAL entries or files on this node.
@@ -209,11 +209,11 @@ impl StreamWorker {
     }
 
     pub(crate) fn api_counts(&self) -> AnsweredCounts {
-        self.api_reads.counts()
+        self.api_reads.counts.clone()
     }
 
     pub(crate) fn led_usage(&self) -> LedUsage {
-        self.replicas.quotas().led_usage().clone()
+        self.replicas.quotas().led_usage.clone()
     }
 
     pub(crate) fn stall_gauge(&self) -> StallGauge {
@@ -230,7 +230,7 @@ impl StreamWorker {
                 // Without a free core, the threads that carry other streams' messages would wait for this one's time slice.
                 std::thread::yield_now();
             }
-            if self.replicas.memory_budget().take_shrunk() {
+            if self.replicas.memory.take_shrunk() {
                 crate::storage::background::trim_later();
             }
         }
@@ -364,7 +364,7 @@ impl StreamWorker {
     /// Returns when `run_maintenance` next has work.
     fn maintenance_due_ns(&self) -> Option<u64> {
         let has_deferred =
-            self.membership.has_pending() || !self.replicas.damaged().is_empty() || self.lifecycle.has_diverged();
+            self.membership.has_pending() || !self.replicas.damaged.is_empty() || !self.lifecycle.diverged.is_empty();
         let due = has_deferred.then_some(self.retry_due_ns).into_iter().chain(self.snapshots.due_ns());
         due.chain(self.scrubber.due_ns())
             .chain(self.repairs.due_ns(&self.replicas))
@@ -399,7 +399,7 @@ impl StreamWorker {
         self.advance_snapshots();
         self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
         self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
-        let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
+        let all_open = self.lifecycle.all_open() && !self.meta.awaits_state;
         let _step = Activity::Checkpoint.enter();
         self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
     }

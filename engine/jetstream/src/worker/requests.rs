@@ -151,21 +151,21 @@ impl StreamWorker {
                 self.has_payload_files = Rule::PAYLOAD_FILES.holds_in(version);
                 self.raft.allow_overlapping_writes(Rule::OVERLAPPING_WRITES.holds_in(version));
                 self.dirs.allow_page_files(Rule::PAGE_FILES.holds_in(version));
-                self.proposer.set_format(Format::for_store(version))
+                self.proposer.format = Format::for_store(version)
             }
             Operation::SetGuarantees { allows_sync_intervals, reads_locally } => {
                 self.raft.forbid_sync_intervals(!allows_sync_intervals);
-                self.replicas.set_local_reads(reads_locally)
+                self.replicas.reads_locally = reads_locally
             }
             Operation::EndSyncIntervals {} => self.raft.end_sync_intervals(now_ns),
             Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys).map_err(store_failed)?,
             Operation::SetLimits { account, limits } => self.replicas.set_limits(account, limits),
-            Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
+            Operation::SetBatchLimits { limits } => self.replicas.batch_quota.limits = limits,
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
             Operation::SetMemoryLimits { streams_bytes, cache_bytes, uncommitted_bytes, index_bytes } => {
                 self.index_cache.set_limit(index_bytes);
                 self.proposer.limit_uncommitted(uncommitted_bytes);
-                self.replicas.memory_budget().set_limit(streams_bytes);
+                self.replicas.memory.set_limit(streams_bytes);
                 natsfleet_driver::allocator::fit_to_memory(cache_bytes);
             }
             Operation::SetRemoteUsage { streams } => {
@@ -179,9 +179,9 @@ impl StreamWorker {
             Operation::ConfigureReads { server, domain, seed, info_limit, request_limit } => {
                 self.api_reads.configure(AuditEncoder::new(server, domain, seed), info_limit, request_limit)
             }
-            Operation::GrantReads(grant) => self.api_reads.grants_mut().add(*grant),
+            Operation::GrantReads(grant) => self.api_reads.grants.add(*grant),
             Operation::RevokeReads { account, stream, consumer } => {
-                self.api_reads.grants_mut().revoke(account, &stream, &consumer)
+                self.api_reads.grants.revoke(account, &stream, &consumer)
             }
 
             Operation::GroupStatus { group } => {

@@ -710,7 +710,7 @@ fn node_with_lost_wal_rejoins_meta_group() {
 #[test]
 fn node_with_lost_wal_and_meta_state_receives_snapshot() {
     let mut cluster = with_meta_group(9);
-    let index = cluster.worker(1).meta.applied();
+    let index = cluster.worker(1).meta.applied;
     (1..=3).for_each(|node| cluster.worker(node).submit(Operation::MetaStored { index, state: b"state".to_vec() }, 0));
     let is_compacted = |cluster: &mut Cluster, node: u32| {
         let now_ns = cluster.worker(node).clock.elapsed_ns();

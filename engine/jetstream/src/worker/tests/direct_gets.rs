@@ -122,7 +122,7 @@ fn damaged_follower_does_not_answer() {
     let mut cluster = Cluster::readable(CONFIG);
     let follower = cluster.leader(GROUP) % 3 + 1;
     cluster.member(follower).is_partitioned = true;
-    cluster.worker(follower).replicas.mark_damaged(GROUP);
+    cluster.worker(follower).replicas.damaged.insert(GROUP);
     assert_eq!(cluster.get(follower, LAST, "").headers, "NATS/1.0 503 Replica Unavailable\r\n\r\n");
     assert!(!cluster.is_readable(follower));
 }

@@ -86,7 +86,7 @@ fn rebuild_does_not_discard_the_last_intact_copy() {
     let (mut cluster, _) = Cluster::with_blocks(3, CONFIG);
     let last_copy = cluster.leader(GROUP) % 3 + 1;
     (1..=3).filter(|&node| node != last_copy).for_each(|node| cluster.flip(node, "m-2."));
-    cluster.worker(last_copy).replicas.mark_damaged(GROUP);
+    cluster.worker(last_copy).replicas.damaged.insert(GROUP);
     cluster.wait_for("the rebuild", |cluster| cluster.has_incident(last_copy, IncidentKind::Quarantined));
     cluster.wait_for("the snapshot", |cluster| cluster.position_in_block(last_copy, "m-2.").is_some());
     assert!((1..=3).all(|node| !cluster.has_incident(node, IncidentKind::Lost)));
