@@ -17,13 +17,6 @@ pub struct FeedResult {
     pub stall: bool,
 }
 
-/// The outcome of checking that a connection starts with CONNECT.
-pub(crate) enum ConnectCheck {
-    Proceed,
-    Deferred,
-    Rejected,
-}
-
 impl Engine {
     /// Processes a connection's input from `buffer[base..]`, which must start at a frame boundary.
     ///
@@ -51,10 +44,8 @@ impl Engine {
             }
             _ => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
         };
-        match self.require_connect(slot, buffer.get(base)) {
-            ConnectCheck::Proceed => {}
-            ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
-            ConnectCheck::Rejected => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
+        if let Some(stopped) = self.require_connect(slot, buffer, base) {
+            return stopped;
         }
         let is_watched = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() || conn.unanswered.is_some());
         while at < buffer.len() {
@@ -185,19 +176,20 @@ impl Engine {
     }
 
     /// Checks the first byte from an unauthenticated connection. If it cannot start a CONNECT, closes the connection
-    /// or, where CONNECT is optional, passes an empty one to the control plane.
-    pub(super) fn require_connect(&mut self, slot: u32, first: Option<&u8>) -> ConnectCheck {
-        let Some(conn) = self.conns.get(slot) else { return ConnectCheck::Rejected };
+    /// or, where CONNECT is optional, passes an empty one to the control plane. Both end the `feed` with this result.
+    pub(super) fn require_connect(&mut self, slot: u32, buffer: &[u8], base: usize) -> Option<FeedResult> {
+        let (first, rejected) = (buffer.get(base), FeedResult { used: buffer.len() - base, need: 1, stall: false });
+        let Some(conn) = self.conns.get(slot) else { return Some(rejected) };
         if conn.admission.auth_timeout_ns.is_none() || first.is_none_or(|b| b.eq_ignore_ascii_case(&b'C')) {
-            return ConnectCheck::Proceed;
+            return None;
         }
         if conn.admission.connect_optional {
             self.handle_connect(slot, b"", 0);
-            return ConnectCheck::Deferred;
+            return Some(FeedResult { used: 0, need: 0, stall: false });
         }
         let text = errors::AUTHORIZATION_VIOLATION;
         self.close_now(slot, CloseReason::AuthenticationFailure, Some(text), "authentication error");
-        ConnectCheck::Rejected
+        Some(rejected)
     }
 
     pub(super) fn handle_connect(&mut self, slot: u32, json: &[u8], now_ns: u64) {

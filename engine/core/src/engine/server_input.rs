@@ -1,6 +1,6 @@
 //! Parses and dispatches frames from other servers and role links.
 
-use crate::engine::client_input::{ConnectCheck, FeedResult};
+use crate::engine::client_input::FeedResult;
 use crate::engine::rate_limits::is_exempt;
 use crate::engine::remote_interest::is_valid_interest;
 use crate::engine::tracing::may_be_traced;
@@ -32,10 +32,8 @@ impl Engine {
             headers: true,
         };
         let (dialect, is_rate_limited) = (conn.dialect(), conn.is_rate_limited());
-        match self.require_connect(slot, buffer.get(base)) {
-            ConnectCheck::Proceed => {}
-            ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
-            ConnectCheck::Rejected => return FeedResult { used: input_len, need: 1, stall: false },
+        if let Some(stopped) = self.require_connect(slot, buffer, base) {
+            return stopped;
         }
         let mut at = base;
         let mut need = 1;

@@ -71,11 +71,11 @@ pub enum ParseError {
     Headers,
 }
 
-/// The result of `next_frame`.
+/// The result of `next_frame`, in the client and the server protocols.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Parsed<'a> {
+pub enum Parsed<F> {
     /// A complete frame and its length in bytes.
-    Frame(Frame<'a>, usize),
+    Frame(F, usize),
     /// The buffer must hold at least this many bytes before parsing can continue.
     Incomplete(usize),
     /// The input is invalid and the connection must be closed.
@@ -107,8 +107,10 @@ enum Verb {
     Err,
 }
 
-/// Verb table. The flag is true if whitespace must follow the verb; other verbs ignore the rest of the line.
-const VERBS: [(&[u8], Verb, bool); 10] = [
+/// A row of a verb table. The flag is true if whitespace must follow the verb; other verbs ignore the rest of the line.
+pub(super) type VerbRow<V> = (&'static [u8], V, bool);
+
+const VERBS: [VerbRow<Verb>; 10] = [
     (b"PUB", Verb::Pub, true),
     (b"HPUB", Verb::Hpub, true),
     (b"SUB", Verb::Sub, true),
@@ -121,8 +123,8 @@ const VERBS: [(&[u8], Verb, bool); 10] = [
     (b"-ERR", Verb::Err, true),
 ];
 
-enum VerbMatch {
-    Verb(Verb, usize),
+enum VerbMatch<V> {
+    Verb(V, usize),
     Prefix,
     Unknown,
 }
@@ -134,12 +136,9 @@ pub(super) fn is_blank(b: u8) -> bool {
 
 /// Parses the verb at the start of `input` and finds the offset of its arguments.
 #[inline]
-fn parse_verb(input: &[u8]) -> VerbMatch {
-    if input.len() >= 4 && &input[..4] == b"PUB " {
-        return VerbMatch::Verb(Verb::Pub, 4);
-    }
+fn parse_verb<V: Copy>(input: &[u8], verbs: &[VerbRow<V>]) -> VerbMatch<V> {
     let mut prefix = false;
-    for (name, verb, blank_needed) in VERBS {
+    for &(name, verb, blank_needed) in verbs {
         let shared = input.len().min(name.len());
         if !input[..shared].eq_ignore_ascii_case(&name[..shared]) {
             continue;
@@ -200,27 +199,36 @@ pub(super) fn parse_number(text: &[u8]) -> Option<u64> {
     Some(value)
 }
 
-/// Parses the frame at the start of `input`.
-#[inline]
-pub fn next_frame<'a>(input: &'a [u8], limits: &Limits) -> Parsed<'a> {
-    if let Some(canonical) = parse_canonical_publish(input, limits) {
-        return canonical;
-    }
-    let (verb, args_at) = match parse_verb(input) {
+/// A complete control line.
+pub(super) struct ControlLine<'a, V> {
+    pub verb: V,
+    /// The arguments, without leading whitespace and the line end.
+    pub line: &'a [u8],
+    /// The offset after the line end.
+    pub after: usize,
+}
+
+/// Parses the control line at the start of `input`. `Err` is the result for a line that is incomplete or invalid.
+#[inline(always)]
+pub(super) fn parse_control_line<'a, V: Copy, F>(
+    input: &'a [u8],
+    verbs: &[VerbRow<V>],
+    limits: &Limits,
+) -> Result<ControlLine<'a, V>, Parsed<F>> {
+    let (verb, args_at) = match parse_verb(input, verbs) {
         VerbMatch::Verb(verb, at) => (verb, at),
-        VerbMatch::Prefix => return Parsed::Incomplete(input.len() + 1),
-        VerbMatch::Unknown => return Parsed::Error(ParseError::UnknownOperation),
+        VerbMatch::Prefix => return Err(Parsed::Incomplete(input.len() + 1)),
+        VerbMatch::Unknown => return Err(Parsed::Error(ParseError::UnknownOperation)),
     };
     let rest = &input[args_at..];
     let Some(newline) = memchr::memchr(b'\n', rest) else {
         let blanks = rest.iter().take_while(|&&b| is_blank(b)).count();
         // Allow one extra byte for the CR. Leading whitespace is limited separately.
         if rest.len() - blanks > limits.control_line_max + 1 || blanks > limits.control_line_max {
-            return Parsed::Error(ParseError::ControlLine);
+            return Err(Parsed::Error(ParseError::ControlLine));
         }
-        return Parsed::Incomplete(input.len() + 1);
+        return Err(Parsed::Incomplete(input.len() + 1));
     };
-    let after = args_at + newline + 1;
     let mut line = &rest[..newline];
     if let [head @ .., b'\r'] = line {
         line = head;
@@ -229,8 +237,21 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits) -> Parsed<'a> {
     line = &line[blanks..];
     // Apply the same limits as for a partial line, so that chunking does not affect the result.
     if line.len() > limits.control_line_max || blanks > limits.control_line_max {
-        return Parsed::Error(ParseError::ControlLine);
+        return Err(Parsed::Error(ParseError::ControlLine));
     }
+    Ok(ControlLine { verb, line, after: args_at + newline + 1 })
+}
+
+/// Parses the frame at the start of `input`.
+#[inline]
+pub fn next_frame<'a>(input: &'a [u8], limits: &Limits) -> Parsed<Frame<'a>> {
+    if let Some(canonical) = parse_canonical_publish(input, limits) {
+        return canonical;
+    }
+    let ControlLine { verb, line, after } = match parse_control_line(input, &VERBS, limits) {
+        Ok(found) => found,
+        Err(outcome) => return outcome,
+    };
     let frame = match verb {
         Verb::Pub => return parse_publish::<3>(input, line, after, false, limits),
         Verb::Hpub => return parse_publish::<4>(input, line, after, true, limits),
@@ -300,7 +321,7 @@ pub(super) fn parse_canonical<'a>(input: &'a [u8], args_at: usize, limits: &Limi
 
 /// Fast path for a complete `PUB` in canonical form.
 #[inline]
-fn parse_canonical_publish<'a>(input: &'a [u8], limits: &Limits) -> Option<Parsed<'a>> {
+fn parse_canonical_publish<'a>(input: &'a [u8], limits: &Limits) -> Option<Parsed<Frame<'a>>> {
     input.strip_prefix(b"PUB ")?;
     let canonical = parse_canonical(input, 4, limits)?;
     let (subject, reply) = match memchr::memchr2(b' ', b'\t', canonical.args) {
@@ -333,7 +354,7 @@ fn parse_publish<'a, const N: usize>(
     body_at: usize,
     headers: bool,
     limits: &Limits,
-) -> Parsed<'a> {
+) -> Parsed<Frame<'a>> {
     let Some((args, count)) = split_args::<N>(line) else { return Parsed::Error(ParseError::Arguments) };
     if count + 1 < N || count < 2 {
         return Parsed::Error(ParseError::Arguments);
@@ -403,7 +424,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { control_line_max: 64, payload_max: 1000, headers: true };
 
-    fn parse(input: &[u8]) -> Parsed<'_> {
+    fn parse(input: &[u8]) -> Parsed<Frame<'_>> {
         next_frame(input, &LIMITS)
     }
 

@@ -2,7 +2,10 @@
 //!
 //! Like the client parser, it is stateless. The leading arguments of a line depend on the connection's `Dialect`.
 
-use super::client::{is_blank, parse_canonical, parse_number, split_args, Limits, ParseError};
+pub use super::client::Parsed;
+use super::client::{
+    is_blank, parse_canonical, parse_control_line, parse_number, split_args, ControlLine, Limits, ParseError, VerbRow,
+};
 
 /// The protocol variant of a connection, which determines the arguments that precede the subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,17 +96,6 @@ pub struct RoutedMessage<'a> {
     pub tail: Option<&'a [u8]>,
 }
 
-/// The result of `next_frame`.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Parsed<'a> {
-    /// A complete frame and its length in bytes.
-    Frame(Frame<'a>, usize),
-    /// The buffer must hold at least this many bytes before parsing can continue.
-    Incomplete(usize),
-    /// The input is invalid and the connection must be closed.
-    Error(ParseError),
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verb {
     Message,
@@ -124,8 +116,7 @@ enum Verb {
     Ignored,
 }
 
-/// Verb table. The flag is true if whitespace must follow the verb; other verbs ignore the rest of the line.
-const VERBS: [(&[u8], Verb, bool); 16] = [
+const VERBS: [VerbRow<Verb>; 16] = [
     (b"RMSG", Verb::Message, true),
     (b"HMSG", Verb::HeaderMessage, true),
     (b"CTL", Verb::Control, true),
@@ -144,55 +135,15 @@ const VERBS: [(&[u8], Verb, bool); 16] = [
     (b"A-", Verb::AccountUnsubscribe, true),
 ];
 
-/// Returns the leading verb and the offset of its arguments. `Err(None)` means that more input is needed.
-fn parse_verb(input: &[u8]) -> Result<(Verb, usize), Option<ParseError>> {
-    let mut prefix = false;
-    for (name, verb, blank_needed) in VERBS {
-        let shared = input.len().min(name.len());
-        if !input.iter().zip(name).all(|(a, b)| a.eq_ignore_ascii_case(b)) {
-            continue;
-        }
-        if shared < name.len() {
-            prefix = true;
-            continue;
-        }
-        return match input.get(name.len()) {
-            _ if !blank_needed => Ok((verb, name.len())),
-            Some(&b) if is_blank(b) => Ok((verb, name.len() + 1)),
-            Some(_) => Err(Some(ParseError::UnknownOperation)),
-            None => Err(None),
-        };
-    }
-    Err(if prefix { None } else { Some(ParseError::UnknownOperation) })
-}
-
 /// Parses the frame at the start of `input`.
-pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Parsed<'a> {
+pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Parsed<Frame<'a>> {
     if let Some(canonical) = parse_canonical_message(input, limits, dialect) {
         return canonical;
     }
-    let (verb, args_at) = match parse_verb(input) {
+    let ControlLine { verb, line, after } = match parse_control_line(input, &VERBS, limits) {
         Ok(found) => found,
-        Err(None) => return Parsed::Incomplete(input.len() + 1),
-        Err(Some(error)) => return Parsed::Error(error),
+        Err(outcome) => return outcome,
     };
-    let rest = input.get(args_at..).unwrap_or(&[]);
-    let Some(newline) = memchr::memchr(b'\n', rest) else {
-        let blanks = rest.iter().take_while(|&&b| is_blank(b)).count();
-        // Allow one extra byte for the CR.
-        if rest.len() - blanks > limits.control_line_max + 1 || blanks > limits.control_line_max {
-            return Parsed::Error(ParseError::ControlLine);
-        }
-        return Parsed::Incomplete(input.len() + 1);
-    };
-    let after = args_at + newline + 1;
-    let line = rest.get(..newline).unwrap_or(&[]);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
-    let blanks = line.iter().take_while(|&&b| is_blank(b)).count();
-    let line = line.get(blanks..).unwrap_or(&[]);
-    if line.len() > limits.control_line_max || blanks > limits.control_line_max {
-        return Parsed::Error(ParseError::ControlLine);
-    }
     let route = matches!(dialect, Dialect::Route | Dialect::PinnedRoute);
     let has_account = matches!(dialect, Dialect::Route | Dialect::Gateway | Dialect::RoleLink);
     let leading = |for_leafnode: bool| LeadingArgs { origin: route && for_leafnode, account: has_account };
@@ -305,7 +256,7 @@ fn parse_reply_and_queues(middle: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Fast path for a complete, canonical `RMSG` without queue groups. Returns `None` to fall back to the general parser.
 /// Both must produce the same frame.
 #[inline]
-fn parse_canonical_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Option<Parsed<'a>> {
+fn parse_canonical_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Option<Parsed<Frame<'a>>> {
     let has_account = match dialect {
         Dialect::Route | Dialect::Gateway | Dialect::RoleLink => true,
         Dialect::PinnedRoute => false,
@@ -352,7 +303,7 @@ fn parse_message<'a>(
     (line, body_at): (&'a [u8], usize),
     (leading, headers): (LeadingArgs, bool),
     limits: &Limits,
-) -> Parsed<'a> {
+) -> Parsed<Frame<'a>> {
     let parsed = || {
         let (origin, account, rest) = leading.parse(line)?;
         let (subject, rest) = split_first_arg(rest)?;
@@ -415,7 +366,7 @@ mod tests {
 
     const LIMITS: Limits = Limits { control_line_max: 4096, payload_max: 1 << 20, headers: true };
 
-    fn next(input: &[u8]) -> Parsed<'_> {
+    fn next(input: &[u8]) -> Parsed<Frame<'_>> {
         next_frame(input, &LIMITS, Dialect::Route)
     }
 
@@ -503,7 +454,7 @@ mod tests {
 
     #[test]
     fn gateway_accepts_account_interest_and_rejects_leafnode_verbs() {
-        fn gateway(input: &[u8]) -> Parsed<'_> {
+        fn gateway(input: &[u8]) -> Parsed<Frame<'_>> {
             next_frame(input, &LIMITS, Dialect::Gateway)
         }
         let account = &b"X"[..];
@@ -520,7 +471,7 @@ mod tests {
 
     #[test]
     fn leafnode_omits_account() {
-        fn leaf(input: &[u8]) -> Parsed<'_> {
+        fn leaf(input: &[u8]) -> Parsed<Frame<'_>> {
             next_frame(input, &LIMITS, Dialect::Leaf)
         }
         let (origin, account, subject) = (&b""[..], &b""[..], &b"a"[..]);
