@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::protocol::claim::Mark;
-use crate::protocol::{push_tail, ConnKind, Message};
+use crate::protocol::{ConnKind, Message};
 
 /// The longest wait of a message. Clients time out after 5 s.
 const WAIT_NS: u64 = 4_000_000_000;
@@ -46,20 +46,9 @@ impl WaitingMessage {
 
     /// Calls `action` with the message, as if the connection in `from` had published it.
     pub(crate) fn with_message<T>(&self, from: u32, now_ns: u64, action: impl FnOnce(&Message<'_>) -> T) -> T {
-        let length = self.body.len();
-        let sizes = self.header_bytes.map_or_else(|| length.to_string(), |bytes| format!("{bytes} {length}"));
-        let mut tail = Vec::new();
-        push_tail(&mut tail, &self.reply, sizes.as_bytes(), &self.body);
-        action(&Message {
-            reply: &self.reply,
-            reply_prefix: &self.reply_prefix,
-            header_bytes: self.header_bytes,
-            sizes: sizes.as_bytes(),
-            body: &self.body,
-            tail: &tail,
-            now_ns,
-            ..Message::empty(from, self.account, &self.subject, ConnKind::Internal)
-        })
+        let empty = Message::empty(from, self.account, &self.subject, ConnKind::Internal);
+        let message = Message { reply: &self.reply, reply_prefix: &self.reply_prefix, now_ns, ..empty };
+        action(&message.with_body(self.header_bytes, &self.body, &mut Vec::new()))
     }
 
     fn bytes(&self) -> usize {

@@ -295,25 +295,13 @@ impl<'a> Message<'a> {
     #[inline]
     pub(crate) fn from_publish(slot: u32, conn: &Conn, p: &Publish<'a>, subject: &'a [u8], now_ns: u64) -> Self {
         Self {
-            from: slot,
             from_cid: conn.admission.cid,
-            from_kind: conn.kind,
-            cluster: 0,
-            queue_filter: None,
-            is_stream_output: false,
             echo: conn.admission.options.echo,
-            is_imported: false,
-            account: conn.admission.account,
-            subject,
             reply: p.reply,
-            gateway_reply: &[],
-            reply_prefix: &[],
             header_bytes: p.header_bytes,
-            sizes: &[],
             body: p.body,
-            tail: &[],
-            borrow_at: None,
             now_ns,
+            ..Self::empty(slot, conn.admission.account, subject, conn.kind)
         }
     }
 }

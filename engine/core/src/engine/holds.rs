@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use crate::protocol::hold::{DestinationHash, HoldTarget};
 use crate::protocol::server::RoutedMessage;
-use crate::protocol::{push_tail, ConnKind, Message};
+use crate::protocol::{ConnKind, Message};
 use crate::routing::ack_subject;
 use crate::routing::holds::{ConsumerAddress, HoldNotice, SubscriptionChange};
 
@@ -44,26 +44,17 @@ impl Engine {
 
     fn send_hold_notices(&mut self, now_ns: u64) {
         for HoldNotice { to, message } in self.holds.take_notices() {
-            let payload = message.encode();
-            let size = payload.len().to_string();
-            let mut tail = Vec::new();
-            push_tail(&mut tail, b"", size.as_bytes(), &payload);
+            let (payload, mut tail) = (message.encode(), Vec::new());
+            let empty = Message::empty(self.conns.internal_slot(), to.account, &to.subject, ConnKind::Internal);
+            let message =
+                Message { is_stream_output: true, echo: false, now_ns, ..empty }.with_body(None, &payload, &mut tail);
             if to.is_local {
                 // Subscribers of a wildcard need not see what stays within the node.
                 if let Some((link, account)) = self.jetstream.slot().zip(self.accounts.get(to.account)) {
-                    self.conns.send(link, &[b"RMSG ", &*account.name, b" ", &to.subject, b" ", &tail].concat());
+                    self.conns.send(link, &[b"RMSG ", &*account.name, b" ", &to.subject, b" ", message.tail].concat());
                 }
                 continue;
             }
-            let message = Message {
-                is_stream_output: true,
-                echo: false,
-                sizes: size.as_bytes(),
-                body: &payload,
-                tail: &tail,
-                now_ns,
-                ..Message::empty(self.conns.internal_slot(), to.account, &to.subject, ConnKind::Internal)
-            };
             // Like an ack, it reaches a consumer in another account through a service import.
             let matched = self.match_subject(to.account, &to.subject);
             self.deliver_with_imports(&message, matched);

@@ -11,11 +11,10 @@ use crate::engine::Engine;
 use crate::monitoring::{Event, RefusalCause, Violation};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
-use crate::protocol::{errors, push_tail, ConnKind, GatewayReply, Message};
+use crate::protocol::{errors, ConnKind, GatewayReply, Message};
 use crate::subjects::mapping::Mapped;
 use crate::subjects::reserved::{is_api, may_be_stream_output, mqtt_original};
 use crate::subjects::subject;
-use crate::transport::outbuf::BORROW_MIN;
 
 /// Prefixes exempt from subscribe permissions.
 const EXEMPT_SUB_PREFIXES: [&[u8]; 3] = [LOOP_PREFIX, b"_GR_.", b"$GR."];
@@ -118,33 +117,17 @@ impl Engine {
             return;
         }
         let mut scratch = Vec::new();
-        let tail = p.tail.unwrap_or_else(|| {
-            push_tail(&mut scratch, p.reply, p.sizes, p.body);
-            &scratch
-        });
         let message = Message {
-            from: slot,
             from_cid,
-            from_kind,
             cluster,
             // The sender's queue group list does not apply to a mapped subject.
             queue_filter: if mapped.is_empty() { Some(p.queues) } else { None },
             // The sender keeps stream output off API subjects, but local mappings and imports could still rewrite it to
             // one.
             is_stream_output: may_be_stream_output(p.reply) && !is_api(p.subject),
-            echo: false,
-            is_imported: false,
-            account: account_id,
             subject,
-            reply: p.reply,
-            gateway_reply: &[],
-            reply_prefix: &[],
-            header_bytes: p.header_bytes,
-            sizes: p.sizes,
-            body: p.body,
-            tail,
-            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
             now_ns,
+            ..Message::from_routed(slot, from_kind, account_id, p, buffer, &mut scratch)
         };
         let matched = self.match_subject(account_id, subject);
         self.deliver_with_imports(&message, matched);

@@ -325,25 +325,20 @@ impl Engine {
         }
         let from = self.conns.internal_slot();
         let subject = self.gateways.resolve_own_reply(&self.conns, &self.routes, subject);
-        let sizes = if header_bytes > 0 { format!("{header_bytes} {}", body.len()) } else { body.len().to_string() };
-        let mut tail = Vec::with_capacity(reply.len() + sizes.len() + body.len() + 5);
-        push_tail(&mut tail, reply, sizes.as_bytes(), body);
         if account as usize >= self.accounts.len() || !subject::has_no_empty_token(subject) {
             return 0;
         }
         let matched = self.match_subject(account, subject);
+        let mut tail = Vec::new();
+        // Like a stream, the control plane publishes to subjects that clients choose.
         let message = Message {
-            // Like a stream, the control plane publishes to subjects that clients choose.
             is_stream_output: true,
             echo: false,
             reply,
-            header_bytes: (header_bytes > 0).then_some(header_bytes),
-            sizes: sizes.as_bytes(),
-            body,
-            tail: &tail,
             now_ns,
             ..Message::empty(from, account, subject, ConnKind::Internal)
-        };
+        }
+        .with_body((header_bytes > 0).then_some(header_bytes), body, &mut tail);
         let (mut delivered, has_services) = self.deliver(&message, matched);
         if has_services && follows_imports {
             delivered += self.apply_service_imports(&message, matched);

@@ -10,12 +10,11 @@ use crate::protocol::claim::may_have_marks;
 use crate::protocol::client::{Limits, ParseError};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::{next_frame, Dialect, Frame, Parsed, RoutedMessage};
-use crate::protocol::{push_tail, ConnKind, Message};
+use crate::protocol::{ConnKind, Message};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::is_served_at_origin;
 use crate::role_link::trace::CONTROL_PREFIX;
 use crate::subjects::subject;
-use crate::transport::outbuf::BORROW_MIN;
 
 impl Engine {
     pub(super) fn feed_server(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
@@ -234,30 +233,11 @@ impl Engine {
             return 0;
         }
         let mut scratch = Vec::new();
-        let tail = p.tail.unwrap_or_else(|| {
-            push_tail(&mut scratch, p.reply, p.sizes, p.body);
-            &scratch
-        });
         let message = Message {
-            from: slot,
             from_cid,
-            from_kind,
             cluster,
-            queue_filter: Some(p.queues),
-            is_stream_output: false,
-            echo: false,
-            is_imported: false,
-            account,
-            subject: p.subject,
-            reply: p.reply,
-            gateway_reply: &[],
-            reply_prefix: &[],
-            header_bytes: p.header_bytes,
-            sizes: p.sizes,
-            body: p.body,
-            tail,
-            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
             now_ns,
+            ..Message::from_routed(slot, from_kind, account, p, buffer, &mut scratch)
         };
         if may_have_marks(message.queue_filter) && from_kind != ConnKind::Router && self.pass_to_leader(&message) {
             return 1;

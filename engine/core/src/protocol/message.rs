@@ -1,6 +1,8 @@
 //! The in-flight message and helpers that encode it.
 
 use crate::protocol::conn_kind::ConnKind;
+use crate::protocol::server::RoutedMessage;
+use crate::transport::outbuf::BORROW_MIN;
 
 /// The header block of the response to a request that has no subscribers.
 pub(crate) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
@@ -64,6 +66,41 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Builds a message from another server's frame in `buffer`. A tail that is not canonical is written to `scratch`.
+    #[inline(always)]
+    pub(crate) fn from_routed(
+        from: u32,
+        from_kind: ConnKind,
+        account: u32,
+        p: &RoutedMessage<'a>,
+        buffer: &[u8],
+        scratch: &'a mut Vec<u8>,
+    ) -> Self {
+        if p.tail.is_none() {
+            push_tail(scratch, p.reply, p.sizes, p.body);
+        }
+        Self {
+            queue_filter: Some(p.queues),
+            echo: false,
+            reply: p.reply,
+            header_bytes: p.header_bytes,
+            sizes: p.sizes,
+            body: p.body,
+            tail: p.tail.unwrap_or(scratch),
+            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
+            ..Self::empty(from, account, p.subject, from_kind)
+        }
+    }
+
+    /// Returns the message with another body. Its sizes and its tail are written to `tail`, which must be empty.
+    pub(crate) fn with_body(self, header_bytes: Option<usize>, body: &'a [u8], tail: &'a mut Vec<u8>) -> Self {
+        let sizes = header_bytes.map_or_else(|| body.len().to_string(), |bytes| format!("{bytes} {}", body.len()));
+        tail.reserve_exact(self.reply.len() + sizes.len() + body.len() + 5);
+        push_tail(tail, self.reply, sizes.as_bytes(), body);
+        let sizes_at = if self.reply.is_empty() { 0 } else { self.reply.len() + 1 };
+        Self { header_bytes, sizes: &tail[sizes_at..sizes_at + sizes.len()], body, tail, borrow_at: None, ..self }
+    }
+
     /// Returns true for a response to a service import request.
     pub(crate) fn is_service_reply(&self) -> bool {
         self.subject.starts_with(b"_R_.")
@@ -85,10 +122,7 @@ impl<'a> Message<'a> {
     pub(crate) fn with_headers<T>(&self, headers: &[u8], action: impl FnOnce(&Message<'_>) -> T) -> T {
         let body = [headers, self.parts().1].concat();
         let header_bytes = Some(headers.len()).filter(|&bytes| bytes > 0);
-        let sizes = header_bytes.map_or_else(|| body.len().to_string(), |bytes| format!("{bytes} {}", body.len()));
-        let mut tail = Vec::new();
-        push_tail(&mut tail, self.reply, sizes.as_bytes(), &body);
-        action(&Message { header_bytes, sizes: sizes.as_bytes(), body: &body, tail: &tail, borrow_at: None, ..*self })
+        action(&self.with_body(header_bytes, &body, &mut Vec::new()))
     }
 }
 

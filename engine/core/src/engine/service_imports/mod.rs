@@ -15,7 +15,7 @@ use crate::imports::{
 use crate::monitoring::{Event, Responder};
 use crate::protocol::client::Publish;
 use crate::protocol::trace_headers::{with_destination, with_trace_disabled, DISABLED};
-use crate::protocol::{push_tail, ConnKind, GatewayReply, Message};
+use crate::protocol::{ConnKind, GatewayReply, Message};
 use crate::routing::report_latency;
 use crate::subjects::reserved::{is_delivery, may_be_stream_output};
 
@@ -268,21 +268,11 @@ impl Engine {
         to: &AccountMessage<'_>,
         requester: Option<(Requester, u32)>,
     ) -> u64 {
-        let sizes = match to.header_bytes {
-            Some(bytes) => format!("{bytes} {}", to.body.len()),
-            None => to.body.len().to_string(),
-        };
-        let mut tail = Vec::with_capacity(to.reply.len() + sizes.len() + to.body.len() + 5);
-        push_tail(&mut tail, to.reply, sizes.as_bytes(), to.body);
+        let mut tail = Vec::new();
         let inner = Message {
             account: to.account,
             subject: to.subject,
             reply: to.reply,
-            header_bytes: to.header_bytes,
-            sizes: sizes.as_bytes(),
-            body: to.body,
-            tail: &tail,
-            borrow_at: None,
             // The sender's queue group list does not apply in this account.
             queue_filter: None,
             is_imported: message.is_imported || to.account != message.account,
@@ -293,7 +283,8 @@ impl Engine {
                 0
             },
             ..*message
-        };
+        }
+        .with_body(to.header_bytes, to.body, &mut tail);
         let matched = self.match_subject(to.account, to.subject);
         self.imported_by = requester.map(|(requester, _)| requester);
         let outer_origin = self.reads.origin;
