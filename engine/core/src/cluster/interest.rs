@@ -1,5 +1,6 @@
 //! Interest keys and owners, shared by routes, gateways and leafnodes.
 
+use crate::collections::hash::BytesMap;
 use crate::connections::{Connections, Sub};
 use crate::protocol::ConnKind;
 
@@ -47,6 +48,40 @@ pub(crate) fn split_interest(key: &[u8]) -> (&[u8], Option<&[u8]>) {
         None => (key, None),
         Some(gap) => (key.get(..gap).unwrap_or(&[]), key.get(gap + 1..)),
     }
+}
+
+/// Changes the count of `key` by `delta`, and removes it at zero. Returns the count before and after.
+pub(crate) fn adjust_count(counts: &mut BytesMap<u32>, key: &[u8], delta: i64) -> (u32, u32) {
+    let before = counts.get(key).copied().unwrap_or(0);
+    let count = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
+    if count == 0 {
+        counts.remove(key);
+    } else if count != before {
+        counts.insert(key.into(), count);
+    }
+    (before, count)
+}
+
+/// Encodes `<verb>+ [names] subject [queue count]`, or `<verb>- [names] subject [queue]` if `count` is 0. The verb is `RS`
+/// or `LS`, and the names are those of an origin cluster and an account.
+pub(crate) fn push_interest<'a>(
+    out: &mut Vec<u8>,
+    verb: &[u8],
+    names: impl IntoIterator<Item = &'a [u8]>,
+    (subject, queue): (&'a [u8], Option<&'a [u8]>),
+    count: u32,
+) {
+    out.extend_from_slice(verb);
+    out.push(if count == 0 { b'-' } else { b'+' });
+    for argument in names.into_iter().chain([subject]).chain(queue) {
+        out.push(b' ');
+        out.extend_from_slice(argument);
+    }
+    if count > 0 && queue.is_some() {
+        out.push(b' ');
+        out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
+    }
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Returns true for the reply subject of an auth callout request, to which the control plane appends a random suffix.

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::accounts::Accounts;
-use crate::cluster::interest::{interest_key, split_interest, InterestOwner, InterestRef};
+use crate::cluster::interest::{adjust_count, interest_key, push_interest, split_interest, InterestOwner, InterestRef};
 use crate::cluster::leafnodes::{Leafnodes, NO_CLUSTER};
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::{Conn, Connections, OriginSupport};
@@ -172,7 +172,7 @@ impl Routes {
             if let Some(subscribe) = select(conn, scope, subject).filter(|_| accepts_interest(conn, scope, queue)) {
                 let mut line = Vec::new();
                 let count = if subscribe { count } else { 0 };
-                push_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
+                push_route_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
                 lines.push(line);
             }
         }
@@ -206,15 +206,9 @@ impl Routes {
                 tables.leafnode_interest.entry(cluster).or_insert_with(|| BytesMap::with_hasher(seeded_state(seed)))
             }
         };
-        let before = table.get(key.as_slice()).copied().unwrap_or(0);
-        let count = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
+        let (before, count) = adjust_count(table, &key, delta);
         if count == before {
             return None;
-        }
-        if count == 0 {
-            table.remove(key.as_slice());
-        } else {
-            table.insert(key.as_slice().into(), count);
         }
         let is_empty = table.is_empty();
         match source {
@@ -257,7 +251,7 @@ impl Routes {
             if (queue.is_some() && !is_claim(queue)) || count == 0 || before == 0 {
                 let name = Some(&*account.name).filter(|_| conn.sends_account_name());
                 let mut line = Vec::with_capacity(account.name.len() + subject.len() + 32);
-                push_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
+                push_route_interest(leafnodes, &mut line, origin_support, (name, origin), (subject, queue), count);
                 conns.send_interest(peer, &line);
             }
         }
@@ -319,7 +313,7 @@ fn advertised_count(tables: &RouteInterest, conn: &Conn, origin: Option<u32>, ke
 
 /// Encodes `RS+ [account] subject [queue weight]`, or `RS-` if `count` is 0. Uses `LS+` and `LS-` if there is an
 /// origin cluster.
-fn push_interest(
+fn push_route_interest(
     leafnodes: &Leafnodes,
     out: &mut Vec<u8>,
     origin_support: OriginSupport,
@@ -327,23 +321,8 @@ fn push_interest(
     (subject, queue): (&[u8], Option<&[u8]>),
     count: u32,
 ) {
-    out.push(if origin.is_some() { b'L' } else { b'R' });
-    out.extend_from_slice(if count == 0 { b"S- " } else { b"S+ " });
-    if let Some(cluster) = origin.filter(|_| count > 0 || origin_support.on_unsubscribe) {
-        out.extend_from_slice(leafnodes.cluster_name(cluster).unwrap_or(NO_CLUSTER));
-        out.push(b' ');
-    }
-    if let Some(account) = account {
-        out.extend_from_slice(account);
-        out.push(b' ');
-    }
-    out.extend_from_slice(subject);
-    if let Some(queue) = queue {
-        out.push(b' ');
-        out.extend_from_slice(queue);
-        if count > 0 {
-            out.extend_from_slice(format!(" {count}").as_bytes());
-        }
-    }
-    out.extend_from_slice(b"\r\n");
+    let verb = if origin.is_some() { b"LS" } else { b"RS" };
+    let cluster = origin.filter(|_| count > 0 || origin_support.on_unsubscribe);
+    let cluster = cluster.map(|cluster| leafnodes.cluster_name(cluster).unwrap_or(NO_CLUSTER));
+    push_interest(out, verb, cluster.into_iter().chain(account), (subject, queue), count);
 }

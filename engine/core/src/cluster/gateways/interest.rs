@@ -6,7 +6,7 @@
 
 use crate::accounts::{Account, Accounts};
 use crate::cluster::gateways::Gateways;
-use crate::cluster::interest::{interest_key, split_interest, InterestRef};
+use crate::cluster::interest::{adjust_count, interest_key, push_interest, split_interest, InterestRef};
 use crate::collections::hash::BytesMap;
 use crate::connections::{Conn, Connections};
 use crate::protocol::claim::is_claim;
@@ -34,20 +34,10 @@ impl Gateways {
             return;
         };
         let Some(counts) = self.interest.get_mut(account_id as usize) else { return };
-        let key = interest_key(subject, queue);
-        let before = counts.get(key.as_slice()).copied().unwrap_or(0);
-        let count = if added { before.saturating_add(1) } else { before.saturating_sub(1) };
-        if count == before {
-            return;
-        }
-        if count == 0 {
-            counts.remove(key.as_slice());
-        } else {
-            counts.insert(key.into(), count);
-        }
-        if (count == 0 || before == 0) && !account.name.is_empty() {
+        let (before, count) = adjust_count(counts, &interest_key(subject, queue), if added { 1 } else { -1 });
+        if count != before && (count == 0 || before == 0) && !account.name.is_empty() {
             let mut line = Vec::new();
-            push_interest(&mut line, &account.name, subject, queue, count > 0);
+            push_interest(&mut line, b"RS", [&*account.name], (subject, queue), count.min(1));
             for &slot in &self.inbound {
                 if conns.get(slot).is_some_and(|conn| accepts_interest(conn, account, subject, queue)) {
                     conns.send_interest(slot, &line);
@@ -79,7 +69,7 @@ impl Gateways {
             for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
                 if queue.is_some() && accepts_interest(conn, account, subject, queue) {
                     let out = if is_claim(queue) { &mut claims } else { &mut batch };
-                    push_interest(out, &account.name, subject, queue, true);
+                    push_interest(out, b"RS", [&*account.name], (subject, queue), 1);
                 }
             }
         }
@@ -117,7 +107,7 @@ fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &Byte
     push_command(out, info, START, &account.name);
     for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
         if queue.is_none() && accepts_interest(conn, account, subject, queue) {
-            push_interest(out, &account.name, subject, None, true);
+            push_interest(out, b"RS", [&*account.name], (subject, None), 1);
         }
     }
     push_command(out, info, COMPLETE, &account.name);
@@ -130,22 +120,6 @@ fn push_command(out: &mut Vec<u8>, info: &[u8], command: u8, account: &[u8]) {
     out.extend_from_slice(b",\"gateway_cmd_payload\":\"");
     push_base64(out, account);
     out.extend_from_slice(b"\"}\r\n");
-}
-
-/// `RS+ account subject [queue 1]` or `RS- account subject [queue]`
-fn push_interest(out: &mut Vec<u8>, account: &[u8], subject: &[u8], queue: Option<&[u8]>, subscribe: bool) {
-    out.extend_from_slice(if subscribe { b"RS+ " } else { b"RS- " });
-    out.extend_from_slice(account);
-    out.push(b' ');
-    out.extend_from_slice(subject);
-    if let Some(queue) = queue {
-        out.push(b' ');
-        out.extend_from_slice(queue);
-        if subscribe {
-            out.extend_from_slice(b" 1");
-        }
-    }
-    out.extend_from_slice(b"\r\n");
 }
 
 fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {

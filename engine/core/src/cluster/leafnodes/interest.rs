@@ -9,7 +9,9 @@
 //! queue weight changes. A configuration change rebuilds the table and sends the difference.
 
 use crate::accounts::Accounts;
-use crate::cluster::interest::{interest_key, propagates_to_exporters, split_interest, InterestOwner, InterestRef};
+use crate::cluster::interest::{
+    adjust_count, interest_key, propagates_to_exporters, push_interest, split_interest, InterestOwner, InterestRef,
+};
 use crate::cluster::is_callout_inbox;
 use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
 use crate::collections::hash::{seeded_state, BytesMap, Rng};
@@ -42,16 +44,10 @@ impl Leafnodes {
                 continue;
             }
             let Some(leaf) = &mut conn.leaf else { continue };
-            let before = leaf.advertised.get(key.as_slice()).copied().unwrap_or(0);
-            let count = (i64::from(before) + delta).clamp(0, i64::from(u32::MAX)) as u32;
-            if count == 0 {
-                leaf.advertised.remove(key.as_slice());
-            } else {
-                leaf.advertised.insert(key.as_slice().into(), count);
-            }
+            let (before, count) = adjust_count(&mut leaf.advertised, &key, delta);
             if count != before && (queue.is_some() || count == 0 || before == 0) {
                 let mut line = Vec::new();
-                push_interest(&mut line, &key, count);
+                push_interest(&mut line, b"LS", [], split_interest(&key), count);
                 conns.send_interest(slot, &line);
             }
         }
@@ -81,7 +77,7 @@ impl Leafnodes {
         }
         let mut batch = Vec::new();
         for (key, count) in lines {
-            push_interest(&mut batch, &key, count);
+            push_interest(&mut batch, b"LS", [], split_interest(&key), count);
             if conns.settings().trace {
                 // Send each line separately so that it gets its own trace entry.
                 conns.send_interest(slot, &std::mem::take(&mut batch));
@@ -195,14 +191,4 @@ fn permits_interest(conn: &Conn, subject: &[u8]) -> bool {
         || subject.starts_with(LOOP_PREFIX)
         || subject.starts_with(GATEWAY_REPLY_PREFIX)
         || conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_advertise(subject))
-}
-
-/// Encodes `LS+ subject [queue weight]`, or `LS-` if `count` is 0.
-fn push_interest(out: &mut Vec<u8>, key: &[u8], count: u32) {
-    out.extend_from_slice(if count == 0 { b"LS- " } else { b"LS+ " });
-    out.extend_from_slice(key);
-    if count > 0 && split_interest(key).1.is_some() {
-        out.extend_from_slice(format!(" {count}").as_bytes());
-    }
-    out.extend_from_slice(b"\r\n");
 }
