@@ -170,11 +170,6 @@ impl Accounts {
         subject::has_no_empty_token(&subject).then_some(subject)
     }
 
-    /// Returns views of all accounts, in ID order.
-    pub(crate) fn account_views(&self) -> Vec<AccountView> {
-        (0..).map_while(|id| self.account_view(id)).collect()
-    }
-
     pub(crate) fn account_view(&self, id: u32) -> Option<AccountView> {
         self.get(id).map(|account| AccountView {
             number: id,

@@ -294,8 +294,7 @@ impl Connections {
         }
         match reason {
             CloseReason::SlowConsumerPendingBytes | CloseReason::SlowConsumerWriteDeadline => {
-                let repeated =
-                    reason == CloseReason::SlowConsumerWriteDeadline && conn.batch.missed_deadline().repeated;
+                let repeated = reason == CloseReason::SlowConsumerWriteDeadline && conn.batch.late;
                 record_slow_consumer(&mut self.totals, accounts, conn, repeated);
             }
             CloseReason::StaleConnection => self.totals.stale_connections.increment(kind),

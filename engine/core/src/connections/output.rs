@@ -6,7 +6,7 @@
 use crate::accounts::Accounts;
 use crate::connections::conn::Conn;
 use crate::connections::{BlockedDelivery, Connections};
-use crate::monitoring::{Direction, Event, EventQueue, RefusalCause, Refusals, Totals};
+use crate::monitoring::{Direction, Event, EventQueue, RefusalCause, Totals};
 use crate::mqtt::endpoint::Arrival;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::{push_tail, ConnKind, Message};
@@ -353,7 +353,7 @@ impl Connections {
         now_ns: u64,
     ) -> bool {
         let Some(conn) = self.slots.get_mut(slot) else { return false };
-        let (text, repeated) = (conn.missed_deadline_log_line(&self.settings), conn.batch.missed_deadline().repeated);
+        let (text, repeated) = (conn.missed_deadline_log_line(&self.settings), conn.batch.late);
         if !conn.retries_writes(&self.settings)
             || !conn.batch.retry(conn.pending() + conn.transport_pending, is_moving, now_ns)
         {
@@ -410,10 +410,6 @@ impl Connections {
     /// Counts a refusal whose sender is not known.
     pub(crate) fn count_refusal_in(&mut self, account: u32, cause: RefusalCause, detail: &[u8]) {
         self.events.refusals.add(cause, Some(account), 0, detail);
-    }
-
-    pub(crate) fn take_refusals(&mut self) -> Vec<Refusals> {
-        self.events.refusals.take()
     }
 
     /// Puts back output from `take_output`. Returns true if the total pending limit must be checked.

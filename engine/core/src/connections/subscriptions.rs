@@ -4,7 +4,7 @@ use crate::accounts::{Account, Accounts};
 use crate::collections::slab::Slab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
-use crate::monitoring::SubscriptionView;
+use crate::monitoring::{SubscriptionPage, SubscriptionView};
 use crate::subjects::subject;
 use crate::subjects::sublist::Position;
 
@@ -132,15 +132,15 @@ impl Subscriptions {
         test: Option<&[u8]>,
         offset: usize,
         limit: usize,
-    ) -> (usize, Vec<SubscriptionView>) {
+    ) -> SubscriptionPage {
         let is_selected = |sub: &&Sub| {
             sub.weight == 0
                 && account.is_none_or(|id| id == sub.account)
                 && test.is_none_or(|subject| subject::matches(&sub.subject, subject))
         };
         let all = || self.iter().map(|(_, sub)| sub).filter(is_selected);
-        let page = all().skip(offset).take(limit).map(|sub| self.sub_view(conns, sub)).collect();
-        (all().count(), page)
+        let subscriptions = all().skip(offset).take(limit).map(|sub| self.sub_view(conns, sub)).collect();
+        SubscriptionPage { total: all().count(), subscriptions }
     }
 
     pub(crate) fn remove(&mut self, conns: &mut Connections, accounts: &mut Accounts, sub_id: u32) -> Option<Sub> {

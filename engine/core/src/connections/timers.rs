@@ -32,7 +32,7 @@ impl Conn {
 
     pub(crate) fn missed_deadline_log_line(&self, settings: &Settings) -> String {
         let overridden = self.admission.timeouts.write_deadline.as_ref().map(|(_, text)| text);
-        self.batch.missed_deadline().log_line(overridden.unwrap_or(&settings.write_deadline))
+        self.batch.missed_deadline_log_line(overridden.unwrap_or(&settings.write_deadline))
     }
 
     /// Returns true if the connection may stay open after a missed write deadline.

@@ -21,7 +21,7 @@ impl Engine {
             // A connection's last match bypasses mappings, so it must be invalidated too.
             entry.match_cache.reset();
             self.leafnodes.resync_account(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, account);
-            self.jetstream.recheck_all_watches();
+            self.jetstream.watches.mark_all_dirty();
         }
     }
 
@@ -36,7 +36,9 @@ impl Engine {
         self.recount_imported_interest(&changed, false);
         let services: HashSet<_> =
             changes.iter().flat_map(|(account, imports)| imports.service_specs().map(|via| (*account, via))).collect();
-        self.services.retain_imports(|account, via| !changed.contains(&account) || services.contains(&(account, via)));
+        self.services
+            .responses
+            .retain_imports(|account, via| !changed.contains(&account) || services.contains(&(account, via)));
         for (account, _) in &changes {
             self.accounts.remove_imports(*account);
         }
@@ -47,7 +49,7 @@ impl Engine {
         }
         self.recount_imported_interest(&changed, true);
         self.leafnodes.resync_all(&mut self.conns, &self.accounts, &self.subs, &mut self.rng);
-        self.jetstream.recheck_all_watches();
+        self.jetstream.watches.mark_all_dirty();
     }
 
     /// Sets an account's name and route pool index, installing the account if necessary. A `pool_index` of `None` pins
@@ -63,7 +65,7 @@ impl Engine {
             before.clear();
             self.gateways.announce_account(&mut self.conns, &self.accounts, account_id);
             self.apply_deferred_interest(name);
-            self.jetstream.recheck_all_watches();
+            self.jetstream.watches.mark_all_dirty();
         }
         let after = self.routes.for_account(&self.conns, &self.accounts, account_id);
         for &peer in before.iter().filter(|peer| !after.contains(peer)) {

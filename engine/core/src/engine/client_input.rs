@@ -49,7 +49,8 @@ impl Engine {
         }
         let is_watched = self.conns.get(slot).is_some_and(|conn| conn.is_rate_limited() || conn.unanswered.is_some());
         while at < buffer.len() {
-            at = self.batch.publish(&mut self.conns, &mut self.accounts, &mut self.subs, slot, (buffer, at), &limits);
+            let Self { batch, conns, accounts, subs, .. } = self;
+            at = batch.publish(conns, accounts, subs, slot, (buffer, at), &limits).unwrap_or(at);
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
                 Parsed::Frame(frame, used) => {
                     if matches!(&frame, Frame::Publish(p) if !p.reply.is_empty() && self.awaits_new_stream(slot, p, now_ns))

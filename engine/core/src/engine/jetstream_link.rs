@@ -36,15 +36,15 @@ impl Engine {
     /// request.
     #[inline]
     pub(super) fn check_watches(&mut self) {
-        if self.jetstream.has_dirty_watches() {
-            while let Some(key) = self.jetstream.pop_dirty_watch() {
+        if self.jetstream.watches.has_dirty() {
+            while let Some(key) = self.jetstream.watches.pop_dirty() {
                 self.check_watch(&key);
             }
         }
     }
 
     fn check_watch(&mut self, key: &Key) {
-        let Some(watch) = self.jetstream.watch(key).cloned() else { return };
+        let Some(watch) = self.jetstream.watches.get(key).cloned() else { return };
         let destination = self.destination_of(&watch);
         let interested = destination.as_ref().is_some_and(|to| match key {
             Key::Deliver(_) => self.matcher().has_literal_interest(to, watch.queue.as_deref()),
@@ -58,8 +58,8 @@ impl Engine {
         let mapped = self.accounts.map_subject(&mut self.rng, account, watch.subject.to_vec())?;
         let mut subject = self.gateways.resolve_own_reply(&self.conns, &self.routes, &mapped);
         // Each step leads to an older request, so the chain ends.
-        while self.services.is_reply(account, subject) {
-            let response = self.services.find(account, subject)?;
+        while self.services.responses.is_reply(account, subject) {
+            let response = self.services.responses.find(account, subject)?;
             (account, subject) = (response.account, &response.reply);
         }
         let subject = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);

@@ -47,6 +47,6 @@ impl Engine {
     #[inline]
     pub(super) fn matcher(&self) -> Matcher<'_> {
         let Self { conns, accounts, subs, routes, gateways, leafnodes, jetstream, .. } = self;
-        Matcher::new(conns, accounts, subs, routes, gateways, leafnodes, jetstream.slot().is_some())
+        Matcher { conns, accounts, subs, routes, gateways, leafnodes, has_jetstream: jetstream.slot().is_some() }
     }
 }

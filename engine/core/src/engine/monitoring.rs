@@ -20,7 +20,7 @@ impl Engine {
 
     /// Returns what was refused or dropped since the last call.
     pub fn take_refusals(&mut self) -> Vec<Refusals> {
-        self.conns.take_refusals()
+        self.conns.events().refusals.take()
     }
 
     /// Returns the possible outcomes of a client publish. With `from_route`, the message is neither mapped nor
@@ -110,8 +110,7 @@ impl Engine {
     /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
     /// includes only those that match that subject.
     pub fn sub_page(&self, account: Option<u32>, test: Option<&[u8]>, offset: usize, limit: usize) -> SubscriptionPage {
-        let (total, subscriptions) = self.subs.sub_page(&self.conns, account, test, offset, limit);
-        SubscriptionPage { total, subscriptions }
+        self.subs.sub_page(&self.conns, account, test, offset, limit)
     }
 
     /// Returns whether each subject has any receiver other than the control plane. The stamp is `interest_generation`.
@@ -137,7 +136,7 @@ impl Engine {
 
     /// Returns views of all accounts, in ID order.
     pub fn account_views(&self) -> Vec<AccountView> {
-        self.accounts.account_views()
+        (0..).map_while(|id| self.accounts.account_view(id)).collect()
     }
 
     /// Returns views of those of the given accounts that exist.

@@ -123,7 +123,7 @@ impl Engine {
             self.send_no_responders(slot, p, subject, 0);
             return;
         }
-        if subject.first() == Some(&b'_') && self.services.is_reply(account_id, subject) {
+        if subject.first() == Some(&b'_') && self.services.responses.is_reply(account_id, subject) {
             self.publish_service_response(slot, p, subject, now_ns);
             return;
         }
@@ -181,7 +181,7 @@ impl Engine {
         if has_services {
             delivered += self.apply_service_imports(message, matched);
         }
-        if self.services.is_reply(message.account, message.subject) {
+        if self.services.responses.is_reply(message.account, message.subject) {
             delivered += self.forward_service_response(message);
         }
         delivered
@@ -343,7 +343,7 @@ impl Engine {
         if has_services && follows_imports {
             delivered += self.apply_service_imports(&message, matched);
         }
-        if self.services.is_reply(account, subject) {
+        if self.services.responses.is_reply(account, subject) {
             delivered += self.forward_service_response(&message);
         }
         self.run_deferred();

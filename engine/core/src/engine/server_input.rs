@@ -258,7 +258,7 @@ impl Engine {
             }
         };
         let (mut delivered, _) = self.deliver(&message, matched);
-        if message.subject.first() == Some(&b'_') && self.services.is_reply(account, message.subject) {
+        if message.subject.first() == Some(&b'_') && self.services.responses.is_reply(account, message.subject) {
             delivered += self.forward_service_response(&message);
         }
         delivered

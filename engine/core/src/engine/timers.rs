@@ -9,9 +9,9 @@ impl Engine {
     pub fn next_due_ns(&self) -> Option<u64> {
         [
             self.conns.next_timer_ns(),
-            self.services.next_due_ns(),
+            self.services.responses.next_due_ns(),
             self.conns.next_trim_ns(),
-            self.jetstream.next_due_ns(),
+            self.jetstream.watches.next_due_ns(),
             self.router.next_due_ns(),
             self.claims.next_due_ns(),
             self.evictions.next_due_ns(),
@@ -55,7 +55,7 @@ impl Engine {
             self.run_deferred();
         }
         self.run_mqtt(now_ns);
-        self.jetstream.expire_probes(now_ns);
+        self.jetstream.watches.expire(now_ns);
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);
         self.tick_claims(now_ns);

@@ -55,7 +55,7 @@ impl Throttled {
 pub(crate) struct JetStreamLink {
     slot: Option<u32>,
     next_delivery: u64,
-    watches: Watches,
+    pub watches: Watches,
     /// Routes above `overflow_bytes` that the current delivery was queued on.
     overflowing: Vec<u32>,
     /// Paused streams, each with the routes that it waits for.
@@ -84,31 +84,6 @@ impl JetStreamLink {
 
     pub(crate) fn record_overflow(&mut self, route: u32) {
         self.overflowing.push(route);
-    }
-
-    pub(crate) fn recheck_all_watches(&mut self) {
-        self.watches.mark_all_dirty();
-    }
-
-    pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.watches.next_due_ns()
-    }
-
-    #[inline]
-    pub(crate) fn has_dirty_watches(&self) -> bool {
-        self.watches.has_dirty()
-    }
-
-    pub(crate) fn pop_dirty_watch(&mut self) -> Option<Key> {
-        self.watches.pop_dirty()
-    }
-
-    pub(crate) fn watch(&self, key: &Key) -> Option<&Watch> {
-        self.watches.get(key)
-    }
-
-    pub(crate) fn expire_probes(&mut self, now_ns: u64) {
-        self.watches.expire(now_ns);
     }
 
     pub(crate) fn attach(&mut self, conns: &mut Connections, slot: u32) {

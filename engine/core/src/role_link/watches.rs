@@ -36,7 +36,7 @@ pub(crate) struct Watch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Watches {
+pub(crate) struct Watches {
     by_key: BTreeMap<Key, Watch>,
     by_destination: HashMap<u32, BTreeMap<Box<[u8]>, BTreeSet<Key>>>,
     /// Probes in order of expiry. A renewed probe leaves a stale entry behind.

@@ -47,22 +47,9 @@ pub(crate) struct BatchPublisher {
 
 impl BatchPublisher {
     /// Delivers the consecutive publishes at offset `at` that repeat the connection's last subject. Returns the offset
-    /// after them.
+    /// after them, or `None` if there is no batch.
     #[inline]
     pub(crate) fn publish(
-        &mut self,
-        conns: &mut Connections,
-        accounts: &mut Accounts,
-        subs: &mut Subscriptions,
-        slot: u32,
-        (buffer, at): (&[u8], usize),
-        limits: &Limits,
-    ) -> usize {
-        self.try_publish(conns, accounts, subs, slot, (buffer, at), limits).unwrap_or(at)
-    }
-
-    #[inline]
-    fn try_publish(
         &mut self,
         conns: &mut Connections,
         accounts: &mut Accounts,

@@ -3,9 +3,7 @@
 //! One publish passes through at most [`IMPORT_HOPS_MAX`] imports in total, nested at most [`IMPORT_DEPTH_MAX`] deep.
 
 use crate::connections::Connections;
-use crate::imports::{
-    LatencySample, Outcome, PendingResponse, RemoteRequests, ResponseId, ResponseTable, ServiceImportSpec,
-};
+use crate::imports::{LatencySample, Outcome, PendingResponse, RemoteRequests, ResponseTable};
 use crate::monitoring::{Event, PendingRequestView, Responder};
 
 /// Maximum length of an import chain.
@@ -16,7 +14,7 @@ const IMPORT_HOPS_MAX: u32 = 1024;
 /// The imported requests that await a response, and the import budget of the current message.
 #[derive(Debug)]
 pub(crate) struct ServiceRequests {
-    responses: ResponseTable,
+    pub responses: ResponseTable,
     pub remote: RemoteRequests,
     /// Import nesting depth of the current message.
     depth: u32,
@@ -52,50 +50,6 @@ impl ServiceRequests {
 
     pub fn leave(&mut self) {
         self.depth -= 1;
-    }
-
-    #[inline]
-    pub fn is_reply(&self, account: u32, subject: &[u8]) -> bool {
-        self.responses.is_reply(account, subject)
-    }
-
-    pub fn open(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
-        self.responses.open(response, now_ns)
-    }
-
-    pub fn close(&mut self, id: ResponseId) -> Option<PendingResponse> {
-        self.responses.close(id)
-    }
-
-    pub fn find(&self, account: u32, subject: &[u8]) -> Option<&PendingResponse> {
-        self.responses.find(account, subject)
-    }
-
-    pub fn match_response(
-        &mut self,
-        account: u32,
-        subject: &[u8],
-        bytes: usize,
-        now_ns: u64,
-    ) -> Option<(ResponseId, PendingResponse)> {
-        self.responses.match_response(account, subject, bytes, now_ns)
-    }
-
-    pub fn retain_imports(&mut self, keep: impl Fn(u32, &ServiceImportSpec) -> bool) {
-        self.responses.retain_imports(keep)
-    }
-
-    pub fn take_new_prefix(&mut self) -> Option<(u32, Box<[u8]>)> {
-        self.responses.take_new_prefix()
-    }
-
-    pub fn next_due_ns(&self) -> Option<u64> {
-        self.responses.next_due_ns()
-    }
-
-    #[cfg(test)]
-    pub fn responses(&self) -> &ResponseTable {
-        &self.responses
     }
 
     /// Reports latency-tracked requests that have timed out.

@@ -19,25 +19,7 @@ pub(crate) struct WriteBatch {
     /// Bytes written, including those from the flush that started the batch.
     written: usize,
     /// The previous batch missed its deadline and was retried.
-    late: bool,
-}
-
-/// Details of a missed write deadline, for logging.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MissedDeadline {
-    pub repeated: bool,
-    pub bytes: usize,
-}
-
-impl MissedDeadline {
-    /// Formats the slow consumer log line. `deadline` is the formatted write deadline.
-    pub(crate) fn log_line(&self, deadline: &str) -> String {
-        let state = if self.repeated { "State" } else { "Detected" };
-        let (chunks, bytes) = (self.bytes.div_ceil(CHUNK_BYTES), self.bytes);
-        format!(
-            "Slow Consumer {state}: WriteDeadline of {deadline} exceeded with {chunks} chunks of {bytes} total bytes."
-        )
-    }
+    pub late: bool,
 }
 
 impl WriteBatch {
@@ -84,8 +66,13 @@ impl WriteBatch {
         (self.remaining > 0).then(|| self.started_ns.saturating_add(deadline_ns))
     }
 
-    pub(crate) fn missed_deadline(&self) -> MissedDeadline {
-        MissedDeadline { repeated: self.late, bytes: self.bytes }
+    /// Formats the slow consumer log line for a missed deadline. `deadline` is the formatted write deadline.
+    pub(crate) fn missed_deadline_log_line(&self, deadline: &str) -> String {
+        let state = if self.late { "State" } else { "Detected" };
+        let (chunks, bytes) = (self.bytes.div_ceil(CHUNK_BYTES), self.bytes);
+        format!(
+            "Slow Consumer {state}: WriteDeadline of {deadline} exceeded with {chunks} chunks of {bytes} total bytes."
+        )
     }
 
     /// Starts a new batch of `pending` bytes after a missed deadline. Returns false if the old batch made no progress.
@@ -114,10 +101,10 @@ mod tests {
         assert_eq!(batch.due_ns(5), Some(SECOND + 5));
         batch.record_written(69);
         assert_eq!(batch.end_flush(500, SECOND * 2), None);
-        assert_eq!((batch.due_ns(5), batch.missed_deadline().bytes), (Some(SECOND + 5), 100));
+        assert_eq!((batch.due_ns(5), batch.bytes), (Some(SECOND + 5), 100));
         batch.record_written(1);
         assert_eq!(batch.end_flush(499, SECOND * 3), None);
-        assert_eq!((batch.due_ns(5), batch.missed_deadline().bytes), (Some(SECOND * 3 + 5), 499));
+        assert_eq!((batch.due_ns(5), batch.bytes), (Some(SECOND * 3 + 5), 499));
         batch.record_written(499);
         assert_eq!(batch.end_flush(0, SECOND * 4), None);
         assert_eq!(batch.due_ns(5), None);
@@ -137,10 +124,10 @@ mod tests {
         let mut batch = WriteBatch::default();
         batch.record_written(10);
         batch.end_flush(90, SECOND);
-        let text = batch.missed_deadline().log_line("1s");
+        let text = batch.missed_deadline_log_line("1s");
         assert_eq!(text, "Slow Consumer Detected: WriteDeadline of 1s exceeded with 1 chunks of 100 total bytes.");
         assert!(batch.retry(200_000, false, SECOND * 2));
-        assert_eq!(batch.missed_deadline(), MissedDeadline { repeated: true, bytes: 200_000 });
+        assert_eq!((batch.late, batch.bytes), (true, 200_000));
         assert!(!batch.retry(200_000, false, SECOND * 3), "the batch made no progress");
         batch.record_written(200_000);
         let text = batch.end_flush(0, SECOND * 2 + SECOND / 4).unwrap();

@@ -175,7 +175,7 @@ impl EventLoop {
 
     /// Blocks until the connection's output buffer returns from the I/O pool.
     fn wait_for_write(&mut self, slot: u32, input: Input<'_>) {
-        if let Some(job) = self.offload.pool.steal_write(slot) {
+        if let Some(job) = self.offload.pool.steal_first(|job| job.is_write_of(slot)) {
             let done = job.perform(&mut self.iovecs);
             self.offload.done.push(done);
         }

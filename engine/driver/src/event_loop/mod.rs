@@ -394,7 +394,7 @@ impl EventLoop {
             self.release_held(slot);
         }
         if let Some(ahead) = ahead {
-            self.process_read_ahead(ahead);
+            self.process_block(ahead, self.elapsed_ns());
             return;
         }
         if !event.readable {

@@ -36,7 +36,7 @@ impl EventLoop {
     /// Waits for and returns the connection's pending read-ahead, if any.
     pub(super) fn take_read_ahead(&mut self, slot: u32) -> Option<CompletedRead> {
         self.socket(slot).filter(|io| io.read_offloaded)?;
-        if let Some(job) = self.offload.pool.steal_read(slot) {
+        if let Some(job) = self.offload.pool.steal_first(|job| job.is_read_of(slot)) {
             let done = job.perform(&mut self.iovecs);
             self.offload.done.push(done);
         }
@@ -59,10 +59,5 @@ impl EventLoop {
             // Input from a closing connection is ignored.
             Phase::Flushing | Phase::Draining => None,
         }
-    }
-
-    pub(super) fn process_read_ahead(&mut self, ahead: CompletedRead) {
-        let begin_ns = self.elapsed_ns();
-        self.process_block(ahead, begin_ns);
     }
 }

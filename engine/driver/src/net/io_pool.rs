@@ -47,11 +47,11 @@ pub(crate) enum Completion {
 }
 
 impl Job {
-    fn is_read_of(&self, wanted: u32) -> bool {
+    pub(crate) fn is_read_of(&self, wanted: u32) -> bool {
         matches!(self, Self::Read { slot, .. } if *slot == wanted)
     }
 
-    fn is_write_of(&self, wanted: u32) -> bool {
+    pub(crate) fn is_write_of(&self, wanted: u32) -> bool {
         matches!(self, Self::Write { slot, .. } if *slot == wanted)
     }
 
@@ -175,17 +175,8 @@ impl IoPool {
         job
     }
 
-    /// Removes the connection's write job if it has not started.
-    pub(crate) fn steal_write(&self, slot: u32) -> Option<Job> {
-        self.steal_first(|job| job.is_write_of(slot))
-    }
-
-    /// Removes the connection's read job if it has not started.
-    pub(crate) fn steal_read(&self, slot: u32) -> Option<Job> {
-        self.steal_first(|job| job.is_read_of(slot))
-    }
-
-    fn steal_first(&self, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
+    /// Removes the oldest such job that has not started.
+    pub(crate) fn steal_first(&self, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
         if self.waiting() == 0 {
             return None;
         }

@@ -241,7 +241,7 @@ impl Engine {
         let across_gateway = across_gateway.map(<[u8]>::to_vec);
         let subject = across_gateway.as_deref().unwrap_or(message.subject);
         self.with_frame(message, reply, |engine, frame| {
-            if engine.services.is_reply(account, subject) {
+            if engine.services.responses.is_reply(account, subject) {
                 engine.publish_service_response(slot, frame, subject, now_ns);
                 return 1;
             }

@@ -164,7 +164,7 @@ impl Engine {
         self.close_trace_return(trace_return);
         self.tracing = hidden.or(self.tracing.take());
         if let (0, Some((id, _))) = (delivered, open) {
-            let closed = self.services.close(id);
+            let closed = self.services.responses.close(id);
             if let Some(sample) = closed.and_then(|response| response.sample) {
                 report_latency(&mut self.conns, exporter, sample, Outcome::NoResponders, None, message.now_ns);
             }
@@ -192,7 +192,7 @@ impl Engine {
         let Some((opened, tracing)) = opened.zip(self.tracing.as_mut()) else { return };
         tracing.destination = opened.outer_destination;
         if !tracing.is_handed_on() {
-            self.services.close(opened.id);
+            self.services.responses.close(opened.id);
         }
     }
 
@@ -232,8 +232,8 @@ impl Engine {
     }
 
     fn open_response(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
-        let opened = self.services.open(response, now_ns);
-        while let Some((account, prefix)) = self.services.take_new_prefix() {
+        let opened = self.services.responses.open(response, now_ns);
+        while let Some((account, prefix)) = self.services.responses.take_new_prefix() {
             self.advertise_service_replies(account, &prefix);
         }
         opened
@@ -291,7 +291,7 @@ impl Engine {
         self.reads.origin = outer_origin.or(self.restricts_reads(message.account).then_some(message.account));
         let (mut delivered, has_services) = self.deliver(&inner, matched);
         self.imported_by = None;
-        if self.services.is_reply(to.account, to.subject) {
+        if self.services.responses.is_reply(to.account, to.subject) {
             delivered += self.forward_service_response(&inner);
         } else if has_services {
             delivered += match requester {
@@ -362,7 +362,7 @@ impl Engine {
         let (account, now_ns) = (message.account, message.now_ns);
         // An empty response ends a streamed response, but an empty stored message must not end a pull request.
         let bytes = message.body.len() + usize::from(is_delivery(message.reply));
-        let found = self.services.match_response(account, message.subject, bytes, now_ns);
+        let found = self.services.responses.match_response(account, message.subject, bytes, now_ns);
         let Some((id, mut response)) = found else { return 0 };
         if let Some(mut sample) = response.sample.take() {
             sample.reply = message.subject.into();
@@ -400,9 +400,9 @@ impl Engine {
         let delivered = self.deliver_in_account(&message, &to_requester, None);
         // That client may also be reconnecting now.
         if delivered == 0 && !is_pull_output {
-            self.services.close(id);
+            self.services.responses.close(id);
             if let Some((id, _)) = open {
-                self.services.close(id);
+                self.services.responses.close(id);
             }
         }
         delivered

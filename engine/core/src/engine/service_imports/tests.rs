@@ -219,7 +219,7 @@ fn service_import_delivers_one_response() {
     }
     assert_eq!(world.receive(i), "MSG inbox 2 2\r\nok\r\n");
     assert_eq!(world.receive(e), "", "a duplicate response must be dropped silently");
-    assert_eq!(world.engine.services.responses().len(), 0);
+    assert_eq!(world.engine.services.responses.len(), 0);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn no_responders_uses_local_subject() {
             format!("HMSG in in 33 33\r\nNATS/1.0 503\r\nNats-Subject: {subject}\r\n\r\n\r\n")
         );
     }
-    assert_eq!(world.engine.services.responses().len(), 0);
+    assert_eq!(world.engine.services.responses.len(), 0);
 }
 
 #[test]
@@ -403,7 +403,7 @@ proptest! {
             prop_assert_eq!(world.receive(i), expected);
         }
         prop_assert_eq!(world.receive(e) + &world.receive(other), "");
-        prop_assert_eq!(world.engine.services.responses().len(), 0);
+        prop_assert_eq!(world.engine.services.responses.len(), 0);
     }
 
     /// Subscribers in the importing account receive exactly the messages that a naive model predicts.

@@ -19,28 +19,13 @@ const JETSTREAM_PREFIX: &[u8] = b"$JS.";
 
 /// A read-only view that computes match results.
 pub(crate) struct Matcher<'a> {
-    conns: &'a Connections,
-    accounts: &'a Accounts,
-    subs: &'a Subscriptions,
-    routes: &'a Routes,
-    gateways: &'a Gateways,
-    leafnodes: &'a Leafnodes,
-    has_jetstream: bool,
-}
-
-impl<'a> Matcher<'a> {
-    #[inline]
-    pub(crate) fn new(
-        conns: &'a Connections,
-        accounts: &'a Accounts,
-        subs: &'a Subscriptions,
-        routes: &'a Routes,
-        gateways: &'a Gateways,
-        leafnodes: &'a Leafnodes,
-        has_jetstream: bool,
-    ) -> Self {
-        Self { conns, accounts, subs, routes, gateways, leafnodes, has_jetstream }
-    }
+    pub conns: &'a Connections,
+    pub accounts: &'a Accounts,
+    pub subs: &'a Subscriptions,
+    pub routes: &'a Routes,
+    pub gateways: &'a Gateways,
+    pub leafnodes: &'a Leafnodes,
+    pub has_jetstream: bool,
 }
 
 impl Matcher<'_> {

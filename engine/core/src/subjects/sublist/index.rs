@@ -16,16 +16,12 @@ pub struct Position {
     index: u32,
 }
 
-#[derive(Debug, Default)]
-struct List {
-    subs: Vec<u32>,
-}
-
 /// Subscriptions by subject.
 #[derive(Debug)]
 pub struct Sublist {
     literals: BytesMap<u32>,
-    lists: Slab<List>,
+    /// The subscriptions of each subject.
+    lists: Slab<Vec<u32>>,
     wildcards: WildcardTrie,
     count: usize,
     inserts: u64,
@@ -59,12 +55,12 @@ impl Sublist {
         self.count += 1;
         self.inserts += 1;
         let list = if subject::has_wildcard(subject) {
-            self.wildcards.get_or_insert_with(subject, || self.lists.insert(List::default()))
+            self.wildcards.get_or_insert_with(subject, || self.lists.insert(Vec::new()))
         } else {
             match self.literals.get(subject) {
                 Some(&list) => list,
                 None => {
-                    let list = self.lists.insert(List::default());
+                    let list = self.lists.insert(Vec::new());
                     self.literals.insert(subject.into(), list);
                     list
                 }
@@ -72,8 +68,8 @@ impl Sublist {
         };
         let at = match self.lists.get_mut(list) {
             Some(entry) => {
-                entry.subs.push(sub);
-                entry.subs.len() - 1
+                entry.push(sub);
+                entry.len() - 1
             }
             None => 0,
         };
@@ -82,9 +78,7 @@ impl Sublist {
 
     /// Replaces the subscription at `position`.
     pub fn set(&mut self, position: Position, sub: u32) {
-        if let Some(entry) =
-            self.lists.get_mut(position.list).and_then(|list| list.subs.get_mut(position.index as usize))
-        {
+        if let Some(entry) = self.lists.get_mut(position.list).and_then(|list| list.get_mut(position.index as usize)) {
             *entry = sub;
         }
     }
@@ -92,13 +86,13 @@ impl Sublist {
     /// Removes the entry at `position`. Returns the subscription that was moved into that position, if any.
     pub fn remove(&mut self, subject: &[u8], position: Position) -> Option<u32> {
         let list = self.lists.get_mut(position.list)?;
-        if position.index as usize >= list.subs.len() {
+        if position.index as usize >= list.len() {
             return None;
         }
-        list.subs.swap_remove(position.index as usize);
+        list.swap_remove(position.index as usize);
         self.count -= 1;
-        let moved = list.subs.get(position.index as usize).copied();
-        if list.subs.is_empty() {
+        let moved = list.get(position.index as usize).copied();
+        if list.is_empty() {
             self.lists.remove(position.list);
             if subject::has_wildcard(subject) {
                 self.wildcards.remove(subject);
@@ -122,12 +116,12 @@ impl Sublist {
     pub(crate) fn holds(&self, subject: &[u8], position: Position, sub: u32) -> bool {
         let mut is_found = false;
         self.for_each_match(subject, |subs| is_found |= subs.get(position.index as usize) == Some(&sub));
-        is_found && self.lists.get(position.list).and_then(|list| list.subs.get(position.index as usize)) == Some(&sub)
+        is_found && self.lists.get(position.list).and_then(|list| list.get(position.index as usize)) == Some(&sub)
     }
 
     /// Checks the count, and that removals have left nothing behind.
     pub fn check_invariants(&self) -> Checked {
-        let lengths = || self.lists.iter().map(|(_, list)| list.subs.len());
+        let lengths = || self.lists.iter().map(|(_, list)| list.len());
         require(lengths().sum::<usize>() == self.count, "a sublist counts its subscriptions")?;
         require(lengths().all(|length| length > 0), "a subject leaves the sublist with its last subscription")?;
         let subjects = self.literals.len() + self.wildcards.check_invariants()?;
@@ -136,7 +130,7 @@ impl Sublist {
 
     fn visit_list(&self, list: u32, visit: &mut impl FnMut(&[u32])) {
         if let Some(list) = self.lists.get(list) {
-            visit(&list.subs);
+            visit(list);
         }
     }
 }

@@ -1,18 +1,12 @@
 //! S2 block encoder.
 
 use super::level::Level;
-use super::matches::{load_u32, match_length, HashChains, SearchDepth, Tables, COPY2_OFFSET_LIMIT, MATCH_MIN};
+use super::matches::{load_u32, match_length, Compressor, HashChains, SearchDepth, COPY2_OFFSET_LIMIT, MATCH_MIN};
 
 /// Exclusive limit of an 11-bit copy offset.
 const COPY1_OFFSET_LIMIT: usize = 1 << 11;
 /// The match search stops this far from the end, so that word loads stay in bounds.
 const INPUT_MARGIN: usize = 16;
-
-/// Per-thread hash tables, allocated on first use. No state carries over between blocks.
-#[derive(Debug, Default)]
-pub struct Compressor {
-    tables: Tables,
-}
 
 /// Appends the encoded block, which can be larger than incompressible input. `Level::None` is treated as `Fast`.
 pub fn encode_block(plain: &[u8], level: Level, compressor: &mut Compressor, block: &mut Vec<u8>) {
@@ -29,13 +23,9 @@ fn encode(mut writer: BlockWriter<'_>, level: Level, compressor: &mut Compressor
     push_size(writer.block, plain.len());
     if plain.len() > INPUT_MARGIN {
         match level {
-            Level::None | Level::Fast => encode_fast(&mut writer, &mut compressor.tables),
-            Level::Better => {
-                encode_lazy(&mut writer, &mut compressor.tables, SearchDepth { max_candidates: 6, nice_length: 64 })
-            }
-            Level::Best => {
-                encode_lazy(&mut writer, &mut compressor.tables, SearchDepth { max_candidates: 48, nice_length: 512 })
-            }
+            Level::None | Level::Fast => encode_fast(&mut writer, compressor),
+            Level::Better => encode_lazy(&mut writer, compressor, SearchDepth { max_candidates: 6, nice_length: 64 }),
+            Level::Best => encode_lazy(&mut writer, compressor, SearchDepth { max_candidates: 48, nice_length: 512 }),
         }
     }
     writer.emit_literals(plain.len());
@@ -51,10 +41,10 @@ fn push_size(block: &mut Vec<u8>, size: usize) {
 }
 
 /// Greedy search with one candidate per position. The step grows with the distance since the last match.
-fn encode_fast(writer: &mut BlockWriter<'_>, tables: &mut Tables) {
+fn encode_fast(writer: &mut BlockWriter<'_>, compressor: &mut Compressor) {
     let plain = writer.plain;
     let end = plain.len() - INPUT_MARGIN;
-    let mut table = tables.fast_table(plain.len());
+    let mut table = compressor.fast_table(plain.len());
     let mut at = 1;
     while at < end {
         let current = load_u32(plain, at);
@@ -84,10 +74,10 @@ fn is_worth_copying(plain: &[u8], candidate: usize, at: usize) -> bool {
 }
 
 /// Lazy matching: takes the best hash chain candidate unless the next position has a better one.
-fn encode_lazy(writer: &mut BlockWriter<'_>, tables: &mut Tables, depth: SearchDepth) {
+fn encode_lazy(writer: &mut BlockWriter<'_>, compressor: &mut Compressor, depth: SearchDepth) {
     let plain = writer.plain;
     let end = plain.len() - INPUT_MARGIN;
-    let mut matches = HashChains::new(tables, plain, depth);
+    let mut matches = HashChains::new(compressor, plain, depth);
     let mut at = 1;
     while at < end {
         let Some(mut best) = matches.best(at, writer.offset) else {

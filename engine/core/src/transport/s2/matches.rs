@@ -8,9 +8,9 @@ const NO_POSITION: u32 = u32::MAX;
 /// Exclusive limit of a 16-bit copy offset.
 pub(super) const COPY2_OFFSET_LIMIT: usize = 1 << 16;
 
-/// Reusable storage for the hash tables.
+/// Per-thread hash tables, allocated on first use. No state carries over between blocks.
 #[derive(Debug, Default)]
-pub(super) struct Tables {
+pub struct Compressor {
     fast: Vec<u32>,
     heads: Vec<u32>,
     prev: Vec<u32>,
@@ -22,7 +22,7 @@ pub(super) struct FastTable<'a> {
     bits: u32,
 }
 
-impl Tables {
+impl Compressor {
     /// Returns a cleared table scaled to the block size, so that small blocks do not pay for clearing a large one.
     pub(super) fn fast_table(&mut self, size: usize) -> FastTable<'_> {
         let bits = bits_for(size, FAST_BITS);
@@ -74,7 +74,7 @@ pub(super) struct HashChains<'a> {
 }
 
 impl<'a> HashChains<'a> {
-    pub(super) fn new(tables: &'a mut Tables, plain: &'a [u8], depth: SearchDepth) -> Self {
+    pub(super) fn new(tables: &'a mut Compressor, plain: &'a [u8], depth: SearchDepth) -> Self {
         let bits = bits_for(plain.len(), CHAIN_BITS);
         tables.heads.clear();
         tables.heads.resize(1 << bits, NO_POSITION);

@@ -20,8 +20,9 @@ mod writer;
 use std::fmt;
 
 pub use block::{decode_block, read_size};
-pub use compress::{encode_block, Compressor};
+pub use compress::encode_block;
 pub use level::{CompressionMode, Level};
+pub use matches::Compressor;
 pub use reader::Reader;
 pub use writer::{encode_snappy, Writer};
 

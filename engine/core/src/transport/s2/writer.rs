@@ -1,8 +1,8 @@
 //! S2 stream encoder. Each flush is a complete stream.
 
-use super::compress::{encode_block, encode_snappy_block, Compressor};
+use super::compress::{encode_block, encode_snappy_block};
 use super::level::Level;
-use super::matches::COPY2_OFFSET_LIMIT;
+use super::matches::{Compressor, COPY2_OFFSET_LIMIT};
 use super::{mask_crc, CHECKSUM_BYTES, CHUNK_BYTES, COMPRESSED, HEADER_BYTES, IDENTIFIER, UNCOMPRESSED};
 
 /// Shorter input is not worth compressing.
