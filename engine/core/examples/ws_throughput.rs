@@ -6,7 +6,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions};
+use natsfleet_core::transport::websocket::{Flate, FrameHeader, WsCodec, WsOptions};
 
 const READ_BYTES: usize = 64 * 1024;
 const TOTAL_BYTES: usize = 1 << 30;
@@ -90,7 +90,7 @@ fn bench_compression(options: WsOptions, payload_bytes: usize) {
 }
 
 fn masked_frame(payload: &[u8], masked: bool) -> Vec<u8> {
-    let mut frame = WsCodec::frame_header(payload.len(), false).as_bytes().to_vec();
+    let mut frame = FrameHeader::binary(payload.len()).as_bytes().to_vec();
     if masked {
         frame[1] |= 0x80;
         let key = [0x11, 0x22, 0x33, 0x44];

@@ -120,7 +120,7 @@ impl Engine {
             self.conns.send(slot, b"+OK\r\n");
         }
         if !subject::has_no_empty_token(subject) {
-            self.send_no_responders(slot, p, subject, 0);
+            self.send_no_responders(slot, p, subject);
             return;
         }
         if subject.first() == Some(&b'_') && self.services.responses.is_reply(account_id, subject) {
@@ -167,7 +167,7 @@ impl Engine {
             delivered += self.apply_service_imports(&message, matched);
         }
         if delivered == 0 {
-            self.send_no_responders(slot, p, subject, delivered);
+            self.send_no_responders(slot, p, subject);
         }
         scratch.clear();
         self.scratch = scratch;
@@ -259,9 +259,9 @@ impl Engine {
 
     /// Sends a 503 for an undelivered request if the client enabled `no_responders` and subscribes to the reply
     /// subject.
-    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], delivered: u64) {
+    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8]) {
         let Some(conn) = self.conns.get(slot) else { return };
-        if delivered > 0 || p.reply.is_empty() || !conn.admission.options.no_responders {
+        if p.reply.is_empty() || !conn.admission.options.no_responders {
             return;
         }
         if conn.kind == ConnKind::Client && !subject.starts_with(b"$SYS.") {

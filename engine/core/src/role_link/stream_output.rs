@@ -184,10 +184,6 @@ pub struct OutgoingMessage<'a> {
     pub headers: &'a [u8],
     /// Message payload.
     pub payload: &'a [u8],
-    /// Headers and payload.
-    pub(crate) body: &'a [u8],
-    /// The size arguments of the control line.
-    pub(crate) sizes: &'a [u8],
     /// `[reply ]sizes\r\nbody\r\n`
     pub(crate) tail: &'a [u8],
 }
@@ -205,20 +201,8 @@ fn decode_message<'a>(bytes: &mut &'a [u8]) -> Option<OutgoingMessage<'a>> {
     let tail = record.get(record.len().checked_sub(tail)?..)?;
     let (line, rest) = tail.split_at_checked(tail.len().checked_sub(body + 2)?)?;
     let body = rest.get(..body)?;
-    let sizes = line.get(if reply > 0 { reply + 1 } else { 0 }..line.len().checked_sub(2)?)?;
     let (headers, payload) = body.split_at_checked(headers)?;
-    Some(OutgoingMessage {
-        account,
-        watch,
-        is_probe,
-        subject,
-        reply: line.get(..reply)?,
-        headers,
-        payload,
-        body,
-        sizes,
-        tail,
-    })
+    Some(OutgoingMessage { account, watch, is_probe, subject, reply: line.get(..reply)?, headers, payload, tail })
 }
 
 /// Iterates over the complete messages in a buffer.
@@ -258,7 +242,8 @@ mod tests {
             assert_eq!([message.subject, message.reply, message.headers, message.payload], parts);
             assert!(tail.is_empty() || message.tail == tail, "{}", String::from_utf8_lossy(message.tail));
         }
-        assert_eq!(read[4].sizes, b"100000 200000");
+        let sizes = &read[4].tail[read[4].reply.len()..];
+        assert!(sizes.starts_with(b" 100000 200000\r\n"));
         assert_eq!(decode_messages(&out[..out.len() - 1]).count(), all.len() - 1);
     }
 
@@ -268,7 +253,7 @@ mod tests {
         push_probe(&mut out, 7, 1 << 40, b"x", false);
         let message = decode_messages(&out).next().unwrap();
         assert_eq!((message.account, message.watch, message.is_probe), (7, 1 << 40, true));
-        assert_eq!((message.subject, message.body), (&b"x"[..], &b""[..]));
+        assert_eq!([message.subject, message.headers, message.payload], [&b"x"[..], b"", b""]);
     }
 
     #[test]
@@ -277,8 +262,8 @@ mod tests {
         MessageWriter::begin(&mut out, 0, 0).subject(|out| out.push(b'x'));
         let message = decode_messages(&out).next().unwrap();
         assert_eq!(
-            (message.subject, message.reply, message.body, message.tail),
-            (&b"x"[..], &b""[..], &b""[..], &b"0\r\n\r\n"[..])
+            [message.subject, message.reply, message.headers, message.payload, message.tail],
+            [&b"x"[..], b"", b"", b"", b"0\r\n\r\n"]
         );
     }
 }

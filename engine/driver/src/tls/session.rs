@@ -21,7 +21,7 @@ use super::verify::{is_pinned, PeerEvidence, ServerVerifier};
 pub const RECORD_PLAIN_BYTES_MAX: usize = 16_384;
 /// Buffer limit for an incomplete handshake message or record.
 pub const HANDSHAKE_BYTES_MAX: usize = 96 * 1024;
-/// Default buffer limit for unread plaintext and for untaken output.
+/// Buffer limit for unread plaintext and for untaken output.
 pub const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 const HEADER_BYTES: usize = 5;
@@ -79,7 +79,6 @@ pub struct TlsSession {
     incoming: Vec<u8>,
     plain: Vec<u8>,
     outgoing: Vec<u8>,
-    buffer_bytes_max: usize,
     first_record_seen: bool,
     peer_accepted: bool,
     peer_closed: bool,
@@ -110,7 +109,6 @@ impl TlsSession {
             incoming: Vec::new(),
             plain: Vec::new(),
             outgoing: Vec::new(),
-            buffer_bytes_max: BUFFER_BYTES_MAX,
             first_record_seen: false,
             peer_accepted: false,
             peer_closed: false,
@@ -119,20 +117,14 @@ impl TlsSession {
         }
     }
 
-    /// Sets the buffer limit that applies separately to [`receive`](Self::receive) and
-    /// [`write_plain`](Self::write_plain).
-    pub fn set_buffer_limit(&mut self, bytes_max: usize) {
-        self.buffer_bytes_max = bytes_max;
-    }
-
     /// Decrypts `input` and buffers the plaintext for [`read_plain`](Self::read_plain).
     ///
     /// A protocol error is fatal, and later calls return it again. Still send the pending output, which may contain an
     /// alert. Plaintext received before the error remains readable.
     pub fn receive(&mut self, input: &[u8]) -> Result<(), TlsError> {
         let bytes = self.plain.len().saturating_add(input.len());
-        if bytes > self.buffer_bytes_max {
-            return Err(TlsError::Backlog { bytes, bytes_max: self.buffer_bytes_max });
+        if bytes > BUFFER_BYTES_MAX {
+            return Err(TlsError::Backlog { bytes, bytes_max: BUFFER_BYTES_MAX });
         }
         let mut copy = input.to_vec();
         let mut plain = mem::take(&mut self.plain);
@@ -310,11 +302,6 @@ impl TlsSession {
         move_all(&mut self.outgoing, out);
     }
 
-    /// Returns true if ciphertext is pending.
-    pub fn has_output(&self) -> bool {
-        !self.outgoing.is_empty()
-    }
-
     /// Returns true if plaintext is buffered.
     pub fn has_plain(&self) -> bool {
         !self.plain.is_empty()
@@ -335,8 +322,8 @@ impl TlsSession {
     /// Encrypts `data` and buffers it for [`take_output`](Self::take_output).
     pub fn write_plain(&mut self, data: &[u8]) -> Result<(), TlsError> {
         let bytes = self.outgoing.len().saturating_add(data.len());
-        if bytes > self.buffer_bytes_max {
-            return Err(TlsError::Backlog { bytes, bytes_max: self.buffer_bytes_max });
+        if bytes > BUFFER_BYTES_MAX {
+            return Err(TlsError::Backlog { bytes, bytes_max: BUFFER_BYTES_MAX });
         }
         let mut outgoing = mem::take(&mut self.outgoing);
         let outcome = self.encrypt(data, &mut outgoing);

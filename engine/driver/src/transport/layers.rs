@@ -5,7 +5,7 @@
 
 use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::transport::s2::{CompressionMode, Writer};
-use natsfleet_core::transport::websocket::{Flate, WsCodec};
+use natsfleet_core::transport::websocket::{Flate, FrameHeader};
 
 use crate::tls::{encrypt_batch, TlsSession};
 use crate::transport::s2::S2Session;
@@ -232,7 +232,7 @@ impl Layers {
         if self.frame_remaining == 0 && pending > 0 && self.tls.is_none() && self.s2.is_none() {
             if let Some(ws) = &self.ws {
                 if ws.passes_unchanged(pending) {
-                    self.wire.extend_from_slice(WsCodec::frame_header(pending, false).as_bytes());
+                    self.wire.extend_from_slice(FrameHeader::binary(pending).as_bytes());
                     self.frame_remaining = pending;
                 }
             }
@@ -249,7 +249,7 @@ impl Layers {
         }
         let total = chunks.iter().map(|piece| piece.len()).sum();
         if ws.passes_unchanged(total) {
-            let header = WsCodec::frame_header(total, false);
+            let header = FrameHeader::binary(total);
             let framed: Vec<&[u8]> = std::iter::once(header.as_bytes()).chain(chunks.iter().copied()).collect();
             return self.encode_transport(&framed, scratch);
         }

@@ -25,7 +25,7 @@ fn non_tls_peer_is_detected_immediately() {
         let error = session.receive(garbage).unwrap_err();
         assert!(error.is_not_tls(), "{garbage:?}");
         assert_eq!(error.to_string(), "tls: first record does not look like a TLS handshake");
-        assert!(!session.has_output(), "no alert should be sent");
+        assert!(session_output(&mut session).is_empty(), "no alert should be sent");
         assert_eq!(session.receive(b"more"), Err(error));
     }
     assert!(new_session(&authority).receive(b"\x16").is_ok());
@@ -72,7 +72,7 @@ fn tampered_record_ends_session_and_keeps_earlier_data() {
         let error = session.decrypt(&mut wire, &mut plain).unwrap_err();
         assert_eq!(error.to_string(), "local error: tls: bad record MAC");
         assert_eq!(plain, b"good");
-        assert!(session.has_output());
+        assert!(!session_output(&mut session).is_empty());
         assert_eq!(session.write_plain(b"x"), Err(TlsError::NotOpen));
         assert_eq!(session.decrypt(&mut wire, &mut plain), Err(error));
     }

@@ -1,7 +1,9 @@
 //! Handshakes and data transfer against an in-memory rustls client.
 
 use crate::tls_kit::*;
-use natsfleet_driver::tls::{encrypt_batch, parse_pin, spki_sha256, MinVersion, TlsError, TlsServer, TlsServerSpec};
+use natsfleet_driver::tls::{
+    encrypt_batch, parse_pin, spki_sha256, MinVersion, TlsError, TlsServer, TlsServerSpec, BUFFER_BYTES_MAX,
+};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 use rustls::HandshakeKind;
 
@@ -302,14 +304,14 @@ fn peer_key_updates_are_handled() {
 fn unread_plaintext_and_untaken_output_are_bounded() {
     let authority = Authority::new();
     let (mut client, mut session) = connected(&authority, &authority.spec(), &ClientSpec::new(&TLS13)).unwrap();
-    session.set_buffer_limit(10_000);
-    let wire = client_encrypts(&mut client, &pattern(8_000), 4_000);
+    let most = pattern(BUFFER_BYTES_MAX / 4 * 3);
+    let wire = client_encrypts(&mut client, &most, 4_000);
     session.receive(&wire).unwrap();
-    let more = client_encrypts(&mut client, &pattern(8_000), 4_000);
+    let more = client_encrypts(&mut client, &most, 4_000);
     assert!(matches!(session.receive(&more), Err(TlsError::Backlog { .. })));
     session.read_plain(&mut Vec::new());
     session.receive(&more).unwrap();
-    session.write_plain(&pattern(9_000)).unwrap();
-    assert!(matches!(session.write_plain(&pattern(9_000)), Err(TlsError::Backlog { .. })));
-    assert_eq!(client_input(&mut client, &session_output(&mut session)).unwrap(), pattern(9_000));
+    session.write_plain(&most).unwrap();
+    assert!(matches!(session.write_plain(&most), Err(TlsError::Backlog { .. })));
+    assert_eq!(client_input(&mut client, &session_output(&mut session)).unwrap(), most);
 }

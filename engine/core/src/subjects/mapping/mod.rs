@@ -51,37 +51,25 @@ pub enum MappingError {
     /// The source is not a valid subject.
     Source(Vec<u8>),
     /// A destination is invalid for its source.
-    Destination {
-        /// Source subject.
-        source: Vec<u8>,
-        /// The invalid destination.
-        destination: Vec<u8>,
-        /// The underlying error.
-        error: TransformError,
-    },
-    /// A destination is listed twice.
-    Duplicate {
-        /// Source subject.
-        source: Vec<u8>,
-        /// The duplicate destination.
-        destination: Vec<u8>,
-    },
+    Destination(TransformError),
+    /// This destination is listed twice.
+    Duplicate(Vec<u8>),
     /// A weight exceeds 100.
-    Weight(Vec<u8>),
+    Weight,
     /// The weights for one cluster, or the default weights, total more than 100.
-    TotalWeight(Vec<u8>),
+    TotalWeight,
 }
 
 impl fmt::Display for MappingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Source(source) => write!(f, "subject {} is not a valid subject", quoted(source)),
-            Self::Destination { error, .. } => error.fmt(f),
-            Self::Duplicate { destination, .. } => {
+            Self::Destination(error) => error.fmt(f),
+            Self::Duplicate(destination) => {
                 write!(f, "duplicate entry for {}", quoted(destination))
             }
-            Self::Weight(_) => f.write_str("individual weights need to be <= 100"),
-            Self::TotalWeight(_) => f.write_str("total weight needs to be <= 100"),
+            Self::Weight => f.write_str("individual weights need to be <= 100"),
+            Self::TotalWeight => f.write_str("total weight needs to be <= 100"),
         }
     }
 }
@@ -190,28 +178,23 @@ impl Mappings {
 
 /// Validates all destinations and returns those that apply in `cluster`.
 fn compile_choices(spec: &MappingSpec, cluster: &[u8]) -> Result<Vec<Choice>, MappingError> {
-    let source = || spec.source.clone();
     let mut totals = HashMap::<&[u8], u8>::new();
     let mut transforms = Vec::new();
     let mut subjects = HashSet::new();
     for destination in &spec.destinations {
         let DestinationSpec { subject, weight, cluster } = destination;
         if !subjects.insert(subject) {
-            return Err(MappingError::Duplicate { source: source(), destination: subject.clone() });
+            return Err(MappingError::Duplicate(subject.clone()));
         }
         if *weight > WEIGHT_MAX {
-            return Err(MappingError::Weight(source()));
+            return Err(MappingError::Weight);
         }
         let total = totals.entry(cluster).or_default();
         *total += weight;
         if *total > WEIGHT_MAX {
-            return Err(MappingError::TotalWeight(source()));
+            return Err(MappingError::TotalWeight);
         }
-        let transform = Transform::compile(&spec.source, subject).map_err(|error| MappingError::Destination {
-            source: source(),
-            destination: subject.clone(),
-            error,
-        })?;
+        let transform = Transform::compile(&spec.source, subject).map_err(MappingError::Destination)?;
         transforms.push((cluster.as_slice(), *weight, transform));
     }
     let scoped = !cluster.is_empty() && totals.contains_key(cluster);

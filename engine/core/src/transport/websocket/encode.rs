@@ -10,17 +10,12 @@ use super::COMPRESSION_THRESHOLD_BYTES;
 const COMPRESSED_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 impl WsCodec {
-    /// Returns the header of an unfragmented message with `len` payload bytes on the wire.
-    pub fn frame_header(len: usize, compressed: bool) -> FrameHeader {
-        FrameHeader::binary(len, compressed)
-    }
-
     /// Whether `len` bytes of output should go through [`WsCodec::encode_compressed`].
     pub fn should_compress(&self, len: usize) -> bool {
         self.options().compress && len > COMPRESSION_THRESHOLD_BYTES
     }
 
-    /// Returns true if `len` bytes can be sent unmodified after one [`WsCodec::frame_header`].
+    /// Returns true if `len` bytes can be sent unmodified after one [`FrameHeader::binary`].
     pub fn can_send_zero_copy(&self, len: usize) -> bool {
         !self.masks_output()
             && !self.should_compress(len)
@@ -97,7 +92,7 @@ impl WsCodec {
             if frame_bytes == 0 {
                 return;
             }
-            out.extend_from_slice(FrameHeader::binary(frame_bytes, false).as_bytes());
+            out.extend_from_slice(FrameHeader::binary(frame_bytes).as_bytes());
             for piece in &frame {
                 out.extend_from_slice(piece);
             }

@@ -158,10 +158,9 @@ impl FrameHeader {
         Self { bytes, len }
     }
 
-    /// Header of one whole binary message of `payload_bytes` bytes.
-    pub fn binary(payload_bytes: usize, compressed: bool) -> Self {
-        let rsv1 = if compressed { RSV1 } else { 0 };
-        Self::new(FINAL | rsv1 | Opcode::Binary as u8, payload_bytes)
+    /// Header of one whole, uncompressed binary message of `payload_bytes` bytes.
+    pub fn binary(payload_bytes: usize) -> Self {
+        Self::new(FINAL | Opcode::Binary as u8, payload_bytes)
     }
 
     /// The bytes to send before the payload.
@@ -172,16 +171,16 @@ impl FrameHeader {
 
 #[cfg(test)]
 mod tests {
-    use super::FrameHeader;
+    use super::{FrameHeader, Opcode, FINAL, RSV1};
 
     #[test]
     fn lengths_use_shortest_encoding() {
-        let header = |n| FrameHeader::binary(n, false).as_bytes().to_vec();
+        let header = |n| FrameHeader::binary(n).as_bytes().to_vec();
         assert_eq!(header(0), [0x82, 0]);
         assert_eq!(header(125), [0x82, 125]);
         assert_eq!(header(126), [0x82, 126, 0, 126]);
         assert_eq!(header(65_535), [0x82, 126, 0xff, 0xff]);
         assert_eq!(header(65_536), [0x82, 127, 0, 0, 0, 0, 0, 1, 0, 0]);
-        assert_eq!(FrameHeader::binary(7, true).as_bytes(), [0xc2, 7]);
+        assert_eq!(FrameHeader::new(FINAL | RSV1 | Opcode::Binary as u8, 7).as_bytes(), [0xc2, 7]);
     }
 }
