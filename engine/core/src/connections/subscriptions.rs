@@ -59,6 +59,26 @@ impl Subscriptions {
         self.by_id.len()
     }
 
+    /// Calls `visit` with each of an account's subscriptions that matches `subject`, and with its ID.
+    #[inline]
+    pub(crate) fn for_each_match<'a>(&'a self, account: &Account, subject: &[u8], mut visit: impl FnMut(u32, &'a Sub)) {
+        account.sublist.for_each_match(subject, |found| {
+            for (id, sub) in found.iter().filter_map(|&id| Some((id, self.get(id)?))) {
+                visit(id, sub);
+            }
+        });
+    }
+
+    /// Returns true if one of an account's subscriptions matches `subject` and passes `test`.
+    #[inline]
+    pub(crate) fn any_match(&self, account: &Account, subject: &[u8], test: impl Fn(&Sub) -> bool) -> bool {
+        let mut is_found = false;
+        account.sublist.for_each_match(subject, |found| {
+            is_found |= found.iter().filter_map(|&id| self.get(id)).any(&test);
+        });
+        is_found
+    }
+
     /// Adds the subscription that `build` creates for its position in the sublist, and returns its ID.
     pub(crate) fn insert(
         &mut self,

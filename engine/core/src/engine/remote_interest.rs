@@ -48,7 +48,7 @@ impl Engine {
         subject: &[u8],
         queue: Option<(&[u8], u32)>,
     ) {
-        if !is_valid_interest(subject) {
+        if !subject::is_valid_filter(subject) {
             self.conns.send_err(slot, errors::INVALID_SUBSCRIPTION.as_bytes());
             return;
         }
@@ -241,10 +241,6 @@ impl Engine {
         });
         self.run_deferred();
     }
-}
-
-pub(crate) fn is_valid_interest(subject: &[u8]) -> bool {
-    subject::is_valid(subject) && subject::tokens(subject).nth(subject::TOKENS_MAX).is_none()
 }
 
 /// Builds the key of a remote subscription in `Conn::subs`.

@@ -2,7 +2,6 @@
 
 use crate::engine::client_input::FeedResult;
 use crate::engine::rate_limits::is_exempt;
-use crate::engine::remote_interest::is_valid_interest;
 use crate::engine::tracing::may_be_traced;
 use crate::engine::Engine;
 use crate::monitoring::Event;
@@ -114,7 +113,7 @@ impl Engine {
             Frame::Control(line) => self.router.handle_control(&mut self.conns, slot, line, now_ns),
             Frame::Subscribe { account, subject, queue, .. }
                 if kind.is_role_link()
-                    && !(is_valid_interest(subject)
+                    && !(subject::is_valid_filter(subject)
                         && self.conns.fits_route_control_line([account, subject, queue.unwrap_or_default().0])) =>
             {
                 let (account, start) = (String::from_utf8_lossy(account), subject.get(..64).unwrap_or(subject));

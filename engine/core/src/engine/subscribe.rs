@@ -42,7 +42,7 @@ impl Engine {
         }
         if is_new {
             // The token limit bounds the time and stack depth of matching.
-            if !subject::is_valid(subject) || subject::tokens(subject).nth(subject::TOKENS_MAX).is_some() {
+            if !subject::is_valid_filter(subject) {
                 self.conns.send_err(slot, errors::INVALID_SUBJECT.as_bytes());
                 return;
             }

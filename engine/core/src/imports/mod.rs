@@ -215,7 +215,7 @@ fn compile_service(spec: ServiceImportSpec) -> Result<ServiceImport, ImportError
         return Ok(ServiceImport { spec, local, to_remote: Some(to_remote) });
     }
     for text in [&spec.subject, &spec.to] {
-        if !subject::is_valid(text) || subject::tokens(text).nth(subject::TOKENS_MAX).is_some() {
+        if !subject::is_valid_filter(text) {
             return Err(ImportError::Subject(text.clone()));
         }
     }

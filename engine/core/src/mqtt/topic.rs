@@ -146,7 +146,7 @@ impl Filter {
         let group = group.map(|name| name.iter().map(|&byte| if byte == b' ' { b'+' } else { byte }).collect());
         let mut subject = Vec::new();
         push_levels(filter, true, &mut subject)?;
-        if !subject::is_valid(&subject) || subject::tokens(&subject).nth(subject::TOKENS_MAX).is_some() {
+        if !subject::is_valid_filter(&subject) {
             return Err("the filter is not a valid subject");
         }
         Ok(Self { subject: subject.into(), group, literals: Literals::find(filter)? })

@@ -24,8 +24,10 @@ pub(crate) struct ApiInterest<'a> {
 impl ApiInterest<'_> {
     /// Returns whether the jetstream_node in `link` takes a node for silent. A router without one believes any.
     pub(crate) fn is_silent(&self, system: &Account, link: Option<u32>, node: u32) -> bool {
-        let holders = self.holders(system, format!("{SILENT_PREFIX}{node}").as_bytes(), None);
-        holders.into_iter().any(|holder| link.is_none_or(|link| link == holder))
+        let subject = format!("{SILENT_PREFIX}{node}").into_bytes();
+        self.subs.any_match(system, &subject, |sub| {
+            *sub.subject == *subject && sub.queue.is_none() && link.is_none_or(|link| link == sub.conn)
+        })
     }
 
     /// Returns whether routes and the role link lead to no receiver of a request but the API of jetstream_nodes.
@@ -40,23 +42,9 @@ impl ApiInterest<'_> {
                 !(sub.queue.as_deref().is_some_and(is_router_queue) || (sends_notices && is_api))
             })
         };
-        let mut is_watched = !self.holders(account, WATCH_SUBJECT, Some(THROTTLE_QUEUE)).is_empty();
-        account.sublist.for_each_match(subject, |found| {
-            is_watched |= found.iter().filter_map(|&sub| self.subs.get(sub)).any(may_be_watcher);
-        });
-        !is_watched
-    }
-
-    /// Returns the connections that subscribe to exactly this subject.
-    fn holders(&self, account: &Account, subject: &[u8], queue: Option<&[u8]>) -> Vec<u32> {
-        let mut slots = Vec::new();
-        account.sublist.for_each_match(subject, |found| {
-            let subs = found.iter().filter_map(|&sub| self.subs.get(sub));
-            slots.extend(
-                subs.filter(|sub| *sub.subject == *subject && sub.queue.as_deref() == queue).map(|sub| sub.conn),
-            );
-        });
-        slots
+        let is_notice = |sub: &Sub| *sub.subject == *WATCH_SUBJECT && sub.queue.as_deref() == Some(THROTTLE_QUEUE);
+        !self.subs.any_match(account, WATCH_SUBJECT, is_notice)
+            && !self.subs.any_match(account, subject, may_be_watcher)
     }
 }
 

@@ -33,6 +33,11 @@ pub fn is_valid(subject: &[u8]) -> bool {
     true
 }
 
+/// Returns true for a valid subject of at most [`TOKENS_MAX`] tokens.
+pub(crate) fn is_valid_filter(subject: &[u8]) -> bool {
+    is_valid(subject) && tokens(subject).nth(TOKENS_MAX).is_none()
+}
+
 /// Returns true for a valid publish subject, which has no wildcards.
 pub fn is_valid_literal(subject: &[u8]) -> bool {
     is_valid(subject) && !has_wildcard(subject)

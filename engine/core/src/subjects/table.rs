@@ -8,7 +8,7 @@
 
 use std::collections::HashMap;
 
-use crate::subjects::subject::{self, TOKENS_MAX};
+use crate::subjects::subject;
 
 /// Keys come from the configuration rather than the network, so no secret seed is needed.
 type FixedMap<V> = HashMap<Box<[u8]>, V, foldhash::fast::FixedState>;
@@ -44,7 +44,7 @@ impl<V> Node<V> {
         &mut node.exact
     }
 
-    /// The recursion depth is bounded by [`TOKENS_MAX`], the maximum filter length.
+    /// The recursion depth is bounded by [`subject::TOKENS_MAX`], the maximum filter length.
     fn visit<'a>(&'a self, rest: &[u8], visit: &mut impl FnMut(&'a V) -> bool) -> bool {
         let (token, tail) = match memchr::memchr(b'.', rest) {
             Some(dot) => rest.split_at(dot),
@@ -79,9 +79,9 @@ impl<V> Default for SubjectTable<V> {
 
 impl<V> SubjectTable<V> {
     /// Returns the value for `filter`, inserting it if absent. Returns `None` if the filter is invalid or exceeds
-    /// [`TOKENS_MAX`] tokens.
+    /// [`subject::TOKENS_MAX`] tokens.
     pub fn entry(&mut self, filter: &[u8], make: impl FnOnce() -> V) -> Option<&mut V> {
-        if !subject::is_valid(filter) || subject::tokens(filter).nth(TOKENS_MAX).is_some() {
+        if !subject::is_valid_filter(filter) {
             return None;
         }
         if !subject::has_wildcard(filter) {
@@ -171,11 +171,11 @@ mod tests {
     #[test]
     fn invalid_and_overlong_subjects_are_rejected() {
         let mut table = SubjectTable::default();
-        let long = vec!["*"; TOKENS_MAX + 1].join(".");
+        let long = vec!["*"; subject::TOKENS_MAX + 1].join(".");
         for filter in ["", "a..b", "a.>.b", "a b", &long] {
             assert!(table.entry(filter.as_bytes(), || ()).is_none());
         }
-        let longest = vec!["*"; TOKENS_MAX].join(".");
+        let longest = vec!["*"; subject::TOKENS_MAX].join(".");
         assert!(table.entry(longest.as_bytes(), || ()).is_some() && table.visit(longest.as_bytes(), |()| true));
         assert_eq!(table.len(), 1);
     }

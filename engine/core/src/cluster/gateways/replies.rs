@@ -46,10 +46,7 @@ impl Gateways {
         recent |= message.from_kind == ConnKind::Internal && is_callout_inbox(message.reply);
         recent |= is_stream_request(message.subject);
         if !recent && account.newest_sub_ns > since_ns {
-            account.sublist.for_each_match(message.reply, |found| {
-                let mut subs = found.iter().filter_map(|&sub| subs.get(sub));
-                recent |= subs.any(|sub| sub.created_ns > since_ns);
-            });
+            recent = subs.any_match(account, message.reply, |sub| sub.created_ns > since_ns);
         }
         if recent {
             &self.reply_prefix

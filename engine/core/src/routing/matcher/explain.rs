@@ -2,7 +2,6 @@
 //!
 //! It uses the same mappings, match results and permissions as real delivery.
 
-use crate::accounts::Account;
 use crate::monitoring::{Receiver, ServiceRequest};
 use crate::protocol::{ConnKind, Message};
 use crate::routing::dispatcher::{delivered_subject, is_denied};
@@ -34,15 +33,12 @@ impl Matcher<'_> {
                 continue;
             }
             let prefix = matched.peer_prefix(peer);
+            let is_exact = self.subs.any_match(entry, subject, |sub| sub.conn == peer.conn && *sub.subject == *subject);
             let server = Receiver {
                 kind: peer.kind.public_name(),
                 cid: conn.admission.cid,
                 account,
-                subscription: if self.has_exact_interest(entry, subject, peer.conn) {
-                    subject.to_vec()
-                } else {
-                    Vec::new()
-                },
+                subscription: if is_exact { subject.to_vec() } else { Vec::new() },
                 delivered: subject.to_vec(),
                 queue: None,
                 weight: 1,
@@ -67,16 +63,6 @@ impl Matcher<'_> {
             })
         });
         (found, services.collect())
-    }
-
-    /// Returns true if the connection has a subscription on exactly this subject.
-    fn has_exact_interest(&self, account: &Account, subject: &[u8], conn: u32) -> bool {
-        let mut exact = false;
-        account.sublist.for_each_match(subject, |found| {
-            let mut subs = found.iter().filter_map(|&sub| self.subs.get(sub));
-            exact |= subs.any(|sub| sub.conn == conn && *sub.subject == *subject);
-        });
-        exact
     }
 
     fn describe_subscriber(&self, matched: &MatchResult, target: &Target) -> Option<Receiver> {

@@ -39,11 +39,7 @@ impl Matcher<'_> {
                 conn.kind == ConnKind::JetStream || conn.admission.jetstream || shares_meta_group(self.conns, sub.conn)
             })
         };
-        let mut found = false;
-        account.sublist.for_each_match(subject, |subs| {
-            found |= subs.iter().filter_map(|&sub| self.subs.get(sub)).any(is_jetstream)
-        });
-        found
+        self.subs.any_match(account, subject, is_jetstream)
     }
 
     /// Internal traffic goes only to roles that subscribe to it explicitly, never to a client's `>`.
@@ -55,14 +51,13 @@ impl Matcher<'_> {
     /// Adds local subscriptions and interested servers in one sublist lookup.
     fn add_receivers(&self, account_id: u32, subject: &[u8], matched: &mut MatchResult) {
         let Some(account) = self.accounts.get(account_id) else { return };
-        account.sublist.for_each_match(subject, |found| {
-            for &sub in found {
-                match self.subs.get(sub).filter(|entry| self.may_receive(matched.scope, entry)) {
-                    Some(entry) if is_claim(entry.queue.as_deref()) => {}
-                    Some(entry) if entry.weight == 0 => add_target(matched, subject, sub, entry),
-                    Some(entry) => self.add_remote_interest((account, subject), entry, matched, |_| true),
-                    None => {}
-                }
+        self.subs.for_each_match(account, subject, |sub, entry| {
+            if !self.may_receive(matched.scope, entry) || is_claim(entry.queue.as_deref()) {
+                return;
+            }
+            match entry.weight {
+                0 => add_target(matched, subject, sub, entry),
+                _ => self.add_remote_interest((account, subject), entry, matched, |_| true),
             }
         });
     }
@@ -71,11 +66,9 @@ impl Matcher<'_> {
     /// in the exporting account.
     fn add_local_targets(&self, account_id: u32, subject: &[u8], matched: &mut MatchResult) {
         let Some(account) = self.accounts.get(account_id) else { return };
-        account.sublist.for_each_match(subject, |found| {
-            for &sub in found {
-                if let Some(entry) = self.subs.get(sub).filter(|entry| entry.weight == 0) {
-                    add_target(matched, subject, sub, entry);
-                }
+        self.subs.for_each_match(account, subject, |sub, entry| {
+            if entry.weight == 0 {
+                add_target(matched, subject, sub, entry);
             }
         });
     }
@@ -110,13 +103,7 @@ impl Matcher<'_> {
                 let is_gateway = self.conns.get(sub.conn).is_some_and(|conn| conn.kind.is_gateway());
                 sub.queue.as_deref() == queue && (*sub.subject == *subject || is_gateway)
             };
-            let mut found = false;
-            if let Some(account) = self.accounts.get(account) {
-                account.sublist.for_each_match(subject, |subs| {
-                    found |= subs.iter().filter_map(|&sub| self.subs.get(sub)).any(binds);
-                });
-            }
-            found
+            self.accounts.get(account).is_some_and(|account| self.subs.any_match(account, subject, binds))
         };
         let imported = self.accounts.get(to.account).and_then(|account| account.imported.as_ref());
         let mut services = imported.iter().flat_map(|imported| &imported.imports.services);

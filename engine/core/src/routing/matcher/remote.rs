@@ -49,15 +49,10 @@ impl Matcher<'_> {
             add_peer(matched, (slot, conn), (&account.name, subject), None);
         }
         // Leafnodes that subscribe under `_GR_.` also receive the reply.
-        account.sublist.for_each_match(subject, |found| {
-            for sub in found
-                .iter()
-                .filter_map(|&sub| self.subs.get(sub))
-                .filter(|sub| sub.subject.starts_with(GATEWAY_REPLY_PREFIX))
-            {
-                if let Some(conn) = self.conns.get(sub.conn).filter(|conn| conn.kind.is_leaf()) {
-                    add_peer(matched, (sub.conn, conn), (&account.name, subject), None);
-                }
+        self.subs.for_each_match(account, subject, |_, sub| {
+            let leaf = self.conns.get(sub.conn).filter(|conn| conn.kind.is_leaf());
+            if let Some(conn) = leaf.filter(|_| sub.subject.starts_with(GATEWAY_REPLY_PREFIX)) {
+                add_peer(matched, (sub.conn, conn), (&account.name, subject), None);
             }
         });
     }
@@ -71,10 +66,8 @@ impl Matcher<'_> {
         accepts_kind: impl Fn(ConnKind) -> bool,
     ) {
         let Some(account) = self.accounts.get(account_id) else { return };
-        account.sublist.for_each_match(subject, |found| {
-            for entry in
-                found.iter().filter_map(|&sub| self.subs.get(sub)).filter(|sub| !is_claim(sub.queue.as_deref()))
-            {
+        self.subs.for_each_match(account, subject, |_, entry| {
+            if !is_claim(entry.queue.as_deref()) {
                 self.add_remote_interest((account, subject), entry, matched, &accepts_kind);
             }
         });
