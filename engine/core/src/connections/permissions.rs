@@ -94,26 +94,27 @@ impl Connections {
     /// Has the control plane log a denied publish.
     pub(crate) fn report_violation(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
         self.count_refusal(slot, RefusalCause::PublishDenied, subject);
-        if let Some(conn) = self.slots.get(slot) {
-            let cid = conn.admission.cid;
-            self.events.push(Event::PermissionViolation {
-                cid,
-                kind,
-                subject: subject.into(),
-                queue: Box::default(),
-                sid: Box::default(),
-            });
-        }
+        self.emit_violation(slot, kind, (subject, None, b""));
     }
 
     pub(crate) fn reject_subscription(&mut self, slot: u32, request: (&[u8], Option<&[u8]>, &[u8]), text: &[u8]) {
-        let (subject, queue, sid) = request;
         self.send_err(slot, text);
+        let (subject, ..) = request;
         self.count_refusal(slot, RefusalCause::SubscribeDenied, subject);
+        self.emit_violation(slot, Violation::Subscribe, request);
+    }
+
+    /// Queues the event for a violation. A publish has no queue group and an empty sid.
+    pub(crate) fn emit_violation(
+        &mut self,
+        slot: u32,
+        kind: Violation,
+        (subject, queue, sid): (&[u8], Option<&[u8]>, &[u8]),
+    ) {
         let Some(conn) = self.slots.get(slot) else { return };
         self.events.push(Event::PermissionViolation {
             cid: conn.admission.cid,
-            kind: Violation::Subscribe,
+            kind,
             subject: subject.into(),
             queue: queue.unwrap_or(&[]).into(),
             sid: sid.into(),

@@ -144,10 +144,7 @@ impl Engine {
         if let Some(conn) = self.conns.by_cid_mut(cid) {
             conn.admission.payload_max = payload_max;
             conn.admission.subs_max = subs_max;
-            if conn.subs.len() > subs_max as usize {
-                let text = crate::protocol::errors::MAXIMUM_SUBSCRIPTIONS_EXCEEDED;
-                self.close(cid, CloseReason::MaximumSubscriptionsExceeded, Some(text));
-            }
+            self.close_if_over_subs(cid);
         }
     }
 

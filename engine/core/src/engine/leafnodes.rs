@@ -8,7 +8,7 @@
 
 use crate::cluster::LOOP_PREFIX;
 use crate::engine::Engine;
-use crate::monitoring::{Event, RefusalCause, Violation};
+use crate::monitoring::{RefusalCause, Violation};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{errors, ConnKind, GatewayReply, Message};
@@ -50,16 +50,7 @@ impl Engine {
         let cause =
             if kind == Violation::Subscribe { RefusalCause::SubscribeDenied } else { RefusalCause::PublishDenied };
         self.conns.count_refusal(slot, cause, subject);
-        if let Some(conn) = self.conns.get(slot) {
-            let cid = conn.admission.cid;
-            self.conns.emit(Event::PermissionViolation {
-                cid,
-                kind,
-                subject: subject.into(),
-                queue: Box::default(),
-                sid: Box::default(),
-            });
-        }
+        self.conns.emit_violation(slot, kind, (subject, None, b""));
         let text = String::from_utf8_lossy(text).into_owned();
         self.close_now(slot, CloseReason::ProtocolViolation, Some(&text), "");
     }

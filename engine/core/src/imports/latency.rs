@@ -3,6 +3,9 @@
 //! A request is tracked if it is sampled at random or if its distributed tracing headers mark it as sampled. The
 //! control plane formats and publishes the latency metric.
 
+use crate::protocol::header_fields;
+use crate::protocol::trace_headers::is_sampled;
+
 /// Maximum size of the tracing headers stored per request.
 const HEADER_BYTES_MAX: usize = 4096;
 
@@ -96,11 +99,7 @@ fn sampled_trace_headers(block: &[u8]) -> Option<Vec<u8>> {
         let denied = matches!(fields.as_slice(), [b"0"] | [_, _, b"0"]);
         return (!denied).then(|| collect_headers(block, |name| name.eq_ignore_ascii_case(b"B3")));
     }
-    let value = header_value(block, b"traceparent")?;
-    let mut fields = value.split(|&b| b == b'-');
-    let flags = fields.nth(3).filter(|flags| flags.len() == 2 && is_odd(flags.last()))?;
-    (fields.next().is_none() && flags.iter().all(u8::is_ascii_hexdigit))
-        .then(|| collect_headers(block, is_trace_context))
+    is_sampled(header_value(block, b"traceparent")?).then(|| collect_headers(block, is_trace_context))
 }
 
 fn is_odd(digit: Option<&u8>) -> bool {
@@ -120,14 +119,6 @@ fn is_b3(name: &[u8]) -> bool {
 
 fn is_trace_context(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"traceparent") || name.eq_ignore_ascii_case(b"tracestate")
-}
-
-/// Iterates over header names and values.
-fn header_fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    block.split(|&b| b == b'\n').skip(1).filter_map(|line| {
-        let colon = line.iter().position(|&b| b == b':')?;
-        Some((line.get(..colon)?, line.get(colon + 1..)?.trim_ascii()))
-    })
 }
 
 fn header_value<'a>(block: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {

@@ -20,7 +20,7 @@ pub(crate) use remote_requests::RemoteRequests;
 pub(crate) use request_info::{
     push_request_info, request_info_json, request_info_line, with_request_info, without_request_info, RequestInfo,
 };
-pub(crate) use responses::{PendingResponse, ResponseId, ResponseTable};
+pub(crate) use responses::{push_base62, PendingResponse, ResponseId, ResponseTable};
 
 use crate::protocol::quote::quoted;
 use crate::subjects::mapping::{Transform, TransformError};

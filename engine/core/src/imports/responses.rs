@@ -280,7 +280,8 @@ impl ResponseTable {
     }
 }
 
-fn push_base62(out: &mut Vec<u8>, mut value: u64, count: usize) {
+/// Appends the `count` lowest base-62 digits of `value`, the lowest first.
+pub(crate) fn push_base62(out: &mut Vec<u8>, mut value: u64, count: usize) {
     for _ in 0..count {
         let digit = (value % DIGITS.len() as u64) as usize;
         out.extend(DIGITS.get(digit));

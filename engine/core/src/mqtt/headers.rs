@@ -9,6 +9,7 @@ use crate::mqtt::codec::encode::publish_flags;
 use crate::mqtt::codec::properties::*;
 use crate::mqtt::codec::{is_text, Publish};
 use crate::mqtt::topic::push_topic;
+use crate::protocol::header_fields;
 
 /// The headers of a QoS 0 message without properties.
 pub const PLAIN: &[u8] = b"NATS/1.0\r\nNmqtt-Pub:0\r\n\r\n";
@@ -83,7 +84,9 @@ impl Block {
     pub fn response(headers: &[u8], correlation: &[u8]) -> Self {
         let mut block = Self::new();
         // Some NATS clients copy the headers of the request into the response.
-        for (name, value) in fields(headers).filter(|(name, _)| *name == PROPERTY || !name.starts_with(b"Nmqtt-")) {
+        for (name, value) in
+            header_fields(headers).filter(|(name, _)| *name == PROPERTY || !name.starts_with(b"Nmqtt-"))
+        {
             block.line(name, value);
         }
         block.escaped(CORRELATION, &[correlation]);
@@ -97,12 +100,12 @@ impl Block {
             |name: &[u8]| [&b"Nmqtt-"[..], b"Nats-Trace-", b"Natsfleet-"].iter().any(|start| name.starts_with(start));
         let mut stored = Self::new();
         stored.number(QOS, qos.into());
-        for (name, value) in fields(headers).filter(|&(name, _)| is_property(name) || !is_internal(name)) {
+        for (name, value) in header_fields(headers).filter(|&(name, _)| is_property(name) || !is_internal(name)) {
             stored.line(name, value);
         }
         let mut live = Self(stored.0.clone());
         live.number(STORED, crc32c::crc32c(subject).into());
-        if fields(headers).any(|(name, _)| name == EXPIRY) {
+        if header_fields(headers).any(|(name, _)| name == EXPIRY) {
             stored.number(TIME, wall_ms);
         }
         [stored.finish(), live.finish()]
@@ -186,7 +189,7 @@ impl Block {
 pub(crate) fn requested_qos(block: &[u8]) -> Option<u8> {
     // Few headers have this letter, so most messages are done after one search.
     memchr::memchr(b'Q', block)?;
-    let (_, value) = fields(block).find(|(name, _)| *name == REQUESTED_QOS)?;
+    let (_, value) = header_fields(block).find(|(name, _)| *name == REQUESTED_QOS)?;
     parse_number(value).filter(|qos| (1..=2).contains(qos))
 }
 
@@ -199,14 +202,6 @@ fn is_header(name: &[u8], value: &[u8]) -> bool {
 /// Whether a stream may act on this header or add it.
 fn is_system_header(name: &[u8]) -> bool {
     name.starts_with(b"Nats-") || name.starts_with(b"Natsfleet-")
-}
-
-/// Returns the names and values of a header block.
-pub(crate) fn fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    block.split(|&byte| byte == b'\n').skip(1).filter_map(|line| {
-        let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
-        Some((name, value.get(1..)?.trim_ascii()))
-    })
 }
 
 pub(crate) fn parse_number<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
@@ -254,7 +249,7 @@ impl<'a> Summary<'a> {
         if block.is_empty() || block == PLAIN {
             return summary;
         }
-        for (name, value) in fields(block) {
+        for (name, value) in header_fields(block) {
             let digit = value.first().map_or(0, |digit| digit.wrapping_sub(b'0'));
             match name {
                 QOS if digit <= 2 => summary.qos = digit,
@@ -313,7 +308,7 @@ pub(crate) fn push_properties(out: &mut Vec<u8>, block: &[u8], summary: &Summary
         }
         seen |= 1 << id;
     };
-    for (name, value) in fields(block) {
+    for (name, value) in header_fields(block) {
         match name {
             FORMAT => push(PAYLOAD_FORMAT, Value::Number((value == b"1").into())),
             CORRELATION => push(CORRELATION_DATA, Value::Bytes(&unescape(value))),

@@ -149,3 +149,11 @@ pub(crate) fn push_tail(out: &mut Vec<u8>, reply: &[u8], sizes: &[u8], body: &[u
 pub(crate) fn lists_queue(queues: &[u8], queue: &[u8]) -> bool {
     queues.split(|&b| b == b' ' || b == b'\t').any(|name| name == queue)
 }
+
+/// Returns the names and values of a header block.
+pub(crate) fn header_fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    block.split(|&byte| byte == b'\n').skip(1).filter_map(|line| {
+        let (name, value) = line.split_at_checked(memchr::memchr(b':', line)?)?;
+        Some((name, value.get(1..)?.trim_ascii()))
+    })
+}

@@ -3,7 +3,7 @@
 //! Subjects and queue names are quoted in `-ERR` and log lines so that untrusted bytes cannot inject line breaks. The
 //! control plane has an equivalent implementation, tested with the same examples.
 
-const HEX: &[u8; 16] = b"0123456789abcdef";
+use std::io::Write;
 
 /// Appends `text` between double quotes, with quotes, backslashes and everything unprintable escaped.
 pub fn push_quoted(out: &mut Vec<u8>, text: &[u8]) {
@@ -33,8 +33,7 @@ fn push_escaped(out: &mut Vec<u8>, text: &[u8]) {
             push_char(out, c);
         }
         for &b in chunk.invalid() {
-            out.extend_from_slice(b"\\x");
-            push_hex(out, u32::from(b), 2);
+            let _ = write!(out, "\\x{b:02x}"); // writing to a Vec cannot fail
         }
     }
 }
@@ -52,21 +51,14 @@ fn push_char(out: &mut Vec<u8>, c: char) {
         _ => None,
     };
     let code = u32::from(c);
-    if let Some(letter) = short {
-        out.push(b'\\');
-        push_utf8(out, letter);
-    } else if code < 0x20 || code == 0x7f {
-        out.extend_from_slice(b"\\x");
-        push_hex(out, code, 2);
-    } else if is_printable(c) {
-        push_utf8(out, c);
-    } else if code < 0x1_0000 {
-        out.extend_from_slice(b"\\u");
-        push_hex(out, code, 4);
-    } else {
-        out.extend_from_slice(b"\\U");
-        push_hex(out, code, 8);
-    }
+    // Writing to a Vec cannot fail.
+    let _ = match short {
+        Some(letter) => write!(out, "\\{letter}"),
+        None if code < 0x20 || code == 0x7f => write!(out, "\\x{code:02x}"),
+        None if is_printable(c) => write!(out, "{c}"),
+        None if code < 0x1_0000 => write!(out, "\\u{code:04x}"),
+        None => write!(out, "\\U{code:08x}"),
+    };
 }
 
 /// Uses the standard library's definition of printable. A letter is prepended because `escape_debug` escapes a leading
@@ -75,17 +67,6 @@ fn is_printable(c: char) -> bool {
     c.is_ascii() || {
         let text = String::from_iter(['a', c]);
         text.escape_debug().eq(text.chars())
-    }
-}
-
-fn push_utf8(out: &mut Vec<u8>, c: char) {
-    out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
-}
-
-fn push_hex(out: &mut Vec<u8>, value: u32, digits: u32) {
-    for place in (0..digits).rev() {
-        let nibble = (value >> (4 * place)) & 0xf;
-        out.extend(HEX.get(nibble as usize));
     }
 }
 

@@ -180,7 +180,7 @@ fn name_and_value<'a>(block: &'a [u8], line: &Range<usize>) -> Option<(&'a [u8],
 }
 
 /// Returns true if a W3C `traceparent` has four fields and its two-digit flags have the sampled bit set.
-fn is_sampled(value: &[u8]) -> bool {
+pub(crate) fn is_sampled(value: &[u8]) -> bool {
     let mut fields = value.split(|&b| b == b'-');
     match (fields.by_ref().take(3).count(), fields.next(), fields.next()) {
         (3, Some(&[high, low]), None) if high.is_ascii_hexdigit() => {

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use crate::accounts::Accounts;
 use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Connections, LeafnodeState, Subscriptions};
+use crate::imports::push_base62;
 use crate::protocol::ConnKind;
 
 /// Prefix of loop detection subjects.
@@ -91,7 +92,8 @@ impl Leafnodes {
         // No cluster name has a space.
         let site = lone_hub.map_or(cluster, |hub| self.intern_cluster(format!(" {}", hub.name).as_bytes()));
         let seed = rng.next_u64();
-        let digits: Vec<u8> = (0..LOOP_DIGITS).map(|_| base62_digit(rng.below(62))).collect();
+        let mut digits = Vec::new();
+        (0..LOOP_DIGITS).for_each(|_| push_base62(&mut digits, rng.below(62).into(), 1));
         let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
         account.slots.push(slot);
         if account.loop_subject.is_empty() {
@@ -145,14 +147,5 @@ impl Leafnodes {
             NO_CLUSTER => Some(0),
             _ => Some(self.intern_cluster(name)),
         }
-    }
-}
-
-fn base62_digit(value: u32) -> u8 {
-    let value = value as u8;
-    match value {
-        0..=9 => b'0' + value,
-        10..=35 => b'A' + value - 10,
-        _ => b'a' + (value - 36).min(25),
     }
 }

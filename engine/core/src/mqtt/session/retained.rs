@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
-use crate::mqtt::headers::{fields, parse_number};
+use crate::mqtt::headers::parse_number;
 use crate::mqtt::session::host::{Host, Parts, Token};
 use crate::mqtt::session::store::{Attempt, Failure, RETAINED_STREAM};
+use crate::protocol::header_fields;
 use crate::subjects::reserved::MQTT_RETAINED_PREFIX;
 
 const PAGE_MESSAGES: usize = 1024;
@@ -91,7 +92,8 @@ impl RetainedReads {
     ) -> Result<Option<(Retained, &'a [u8])>, Failure> {
         let current = self.reads.front_mut().zip(self.page.as_mut()).filter(|_| page_number == self.page_number);
         let Some((read, page)) = current else { return Ok(None) };
-        let find = |header: &[u8]| fields(headers).filter(|(name, _)| *name == header).last().map(|(_, value)| value);
+        let find =
+            |header: &[u8]| header_fields(headers).filter(|(name, _)| *name == header).last().map(|(_, value)| value);
         let number = |header| find(header).and_then(parse_number::<u64>);
         let status = headers.get(b"NATS/1.0".len()..).and_then(|rest| rest.split(|&byte| byte == b'\r').next());
         let is_next = number(b"Nats-Last-Sequence").unwrap_or(0) == page.last_seq;

@@ -116,11 +116,7 @@ impl Dispatcher<'_> {
             self.outcome.routed_bytes += body_bytes as u64;
             self.server_traffic.count_sent(conn.kind, body_bytes as u64);
         }
-        if let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| !message.reply.is_empty()) {
-            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(message.reply)) {
-                conn.reply_grants.get_or_insert_default().grant(message.reply, spec, message.now_ns as i64);
-            }
-        }
+        conn.grant_reply(message.reply, message.now_ns);
         self.output.mark_dirty(conn, peer.conn);
         let pending_max = self.settings.pending_max;
         let pending = conn.pending();

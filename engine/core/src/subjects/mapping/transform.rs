@@ -247,18 +247,8 @@ fn partition<'a>(parts: u32, tokens: impl Iterator<Item = &'a [u8]>) -> u32 {
     hash.checked_rem(parts).unwrap_or(0)
 }
 
-fn write_number(mut n: u32, out: &mut Vec<u8>) {
-    let start = out.len();
-    loop {
-        out.push(b'0' + (n % 10) as u8);
-        n /= 10;
-        if n == 0 {
-            break;
-        }
-    }
-    if let Some(digits) = out.get_mut(start..) {
-        digits.reverse();
-    }
+fn write_number(n: u32, out: &mut Vec<u8>) {
+    out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
 }
 
 /// Writes the non-empty parts with dots between them.

@@ -2,6 +2,7 @@
 
 use super::frame::MASKED;
 use super::mask::Mask;
+use crate::collections::hash::Rng;
 
 /// Length codes that indicate a 16-bit or 64-bit extended length.
 const LENGTH_16: u8 = 126;
@@ -10,19 +11,19 @@ const LENGTH_64: u8 = 127;
 /// Generates a masking key for each frame. The seed must be unpredictable.
 #[derive(Debug)]
 pub(super) struct FrameMasker {
-    state: u64,
+    keys: Rng,
 }
 
 impl FrameMasker {
-    pub(super) const fn new(seed: u64) -> Self {
-        Self { state: seed }
+    pub(super) fn new(seed: u64) -> Self {
+        Self { keys: Rng::new(seed) }
     }
 
     /// Masks the complete, unmasked `frames` and appends them to `out`.
     pub(super) fn mask_frames(&mut self, frames: &[u8], out: &mut Vec<u8>) {
         let mut rest = frames;
         while let Some(frame) = Frame::parse(rest) {
-            let key = self.next_key();
+            let key = ((self.keys.next_u64() >> 32) as u32).to_be_bytes();
             out.push(frame.first);
             out.push(frame.second | MASKED);
             out.extend_from_slice(frame.length);
@@ -30,16 +31,6 @@ impl FrameMasker {
             Mask::new(key).append(frame.payload, out);
             rest = frame.rest;
         }
-    }
-
-    /// Returns the upper 32 bits of the next SplitMix64 output.
-    fn next_key(&mut self) -> [u8; 4] {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        let [a, b, c, d, ..] = (mixed ^ (mixed >> 31)).to_be_bytes();
-        [a, b, c, d]
     }
 }
 
