@@ -50,7 +50,7 @@ impl LinkTrace {
 }
 
 /// State of one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Conn {
     pub(crate) kind: ConnKind,
     pub(crate) admission: Admission,
@@ -136,44 +136,10 @@ impl Conn {
             kind: admission.kind,
             mqtt: admission.mqtt.then(Box::default),
             admission,
-            out: OutBuf::default(),
             subs: BytesMap::with_hasher(seeded_state(seed)),
-            deferred_interest: BTreeMap::new(),
-            last_match: LastMatch::default(),
-            reply_grants: None,
-            leaf: None,
-            gateway: None,
-            gateway_replies: None,
-            link_trace: None,
-            pace: None,
-            traffic: Traffic::default(),
-            stalls: 0,
-            accept_info: None,
-            closing: None,
-            paused: false,
-            dirty: false,
-            first_ping_seen: false,
-            pings_out: 0,
-            ping_sent_ns: 0,
-            rtt_ns: 0,
-            rtt_at_ns: 0,
             opened_ns: now_ns,
             last_in_ns: now_ns,
-            timers_started: false,
-            ping_due_ns: 0,
-            connect_due_ns: 0,
-            timer_ns: 0,
-            in_flight: 0,
-            transport_pending: 0,
-            backlog_memory: 0,
-            backlog_pending: 0,
-            batch: WriteBatch::default(),
-            retry_write: false,
-            filters_deliveries: false,
-            is_paced: false,
-            creating_until_ns: 0,
-            unanswered: None,
-            owns_placeholders: false,
+            ..Self::default()
         }
     }
 

@@ -16,18 +16,12 @@ const UNKNOWN_ACCOUNTS_MAX: usize = 16_384;
 const NAME_BYTES_MAX: usize = 1024;
 
 /// An outbound gateway's interest state for one account.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct AccountInterest {
     mode: InterestMode,
     /// The gateway sent `A-` for this account.
     no_account_interest: bool,
     no_interest: HashSet<Box<[u8]>>,
-}
-
-impl AccountInterest {
-    fn new(mode: InterestMode) -> Self {
-        Self { mode, no_account_interest: false, no_interest: HashSet::new() }
-    }
 }
 
 /// How far an outbound connection has come in replacing another one, or in being replaced.
@@ -82,7 +76,7 @@ impl GatewayState {
     }
 
     fn account_mut(&mut self, account: u32) -> &mut AccountInterest {
-        self.by_account.entry(account).or_insert_with(|| AccountInterest::new(InterestMode::Optimistic))
+        self.by_account.entry(account).or_default()
     }
 
     pub fn no_interest_count(&self, account: u32) -> usize {

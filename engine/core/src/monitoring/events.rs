@@ -290,7 +290,7 @@ impl Event {
 ///
 /// Reliable events are bounded by their source: at most one pending CONNECT, one admission and one close per
 /// connection. Close events omit their subscription list once the queued lists exceed a byte limit.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct EventQueue {
     reliable: VecDeque<Event>,
     droppable: VecDeque<Event>,
@@ -354,20 +354,7 @@ impl EventQueue {
     /// Creates a queue that holds up to `droppable_max` droppable events with up to `droppable_bytes_max` bytes of peer
     /// data.
     pub fn new(droppable_max: usize, droppable_bytes_max: usize) -> Self {
-        Self {
-            reliable: VecDeque::new(),
-            droppable: VecDeque::new(),
-            deliveries: BTreeMap::new(),
-            backlogged: 0,
-            droppable_max,
-            droppable_bytes: 0,
-            droppable_bytes_max,
-            closed_subs_bytes: 0,
-            dropped: 0,
-            punts: 0,
-            urgent: false,
-            refusals: RefusalCounts::default(),
-        }
+        Self { droppable_max, droppable_bytes_max, ..Self::default() }
     }
 
     /// Adds an event.

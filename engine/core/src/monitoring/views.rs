@@ -183,9 +183,10 @@ pub struct PendingRequestView {
 }
 
 /// Determines which non-queue messages of an account are sent to an outbound gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum InterestMode {
     /// Send everything except subjects for which the gateway reported no interest.
+    #[default]
     Optimistic,
     /// Like `Optimistic`, while the gateway is sending its full interest.
     Transitioning,

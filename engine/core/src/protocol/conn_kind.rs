@@ -1,9 +1,10 @@
 //! The kinds of peer, which determine a connection's protocol and forwarding rules.
 
 /// The type of peer on a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ConnKind {
     /// A NATS client.
+    #[default]
     Client,
     /// The control plane. Messages delivered to it become events.
     Internal,
