@@ -144,7 +144,7 @@ impl Engine {
         let assigned_id = handshake.is_id_assigned.then_some(handshake.request.client_id.as_str());
         let packet = connack(entry.format.version, start.is_present, payload_max, assigned_id, &self.mqtt.settings);
         let (receive_max, payload_max) = (handshake.receive_max, usize::try_from(payload_max).unwrap_or(usize::MAX));
-        self.with_session(cid, now_ns, |session, host| {
+        self.try_with_session(cid, now_ns, |session, host| {
             session.start(host, start, receive_max, payload_max)?;
             host.send(&packet);
             Ok(())

@@ -76,10 +76,7 @@ impl Engine {
 
     /// Completes a `Subscribe` event with an entry for each of its filters, or an `Unsubscribe` event with none.
     pub fn apply_mqtt_change(&mut self, cid: u64, grants: &[Option<Grant>], now_ns: u64) {
-        self.with_session(cid, now_ns, |session, host| {
-            session.apply_change(host, grants);
-            Ok(())
-        });
+        self.with_session(cid, now_ns, |session, host| session.apply_change(host, grants));
     }
 
     /// Publishes the will of a `Requested` event. `Ended` reports the outcome under `cid`, which must be unused. Calls
@@ -94,7 +91,7 @@ impl Engine {
             (will.qos, mapped.map(|subject| self.will_message(&will, &subject, &reply, now_ns)).ok_or(0))
         });
         self.mqtt.sessions.insert(cid, Box::new(Entry { session: Session::for_will(id), account, ..Entry::default() }));
-        self.with_session(cid, now_ns, |session, _| {
+        self.try_with_session(cid, now_ns, |session, _| {
             let (qos, message) = message.ok_or_else(|| Failure("the stored will is invalid".into()))?;
             session.publish(qos, 1, message);
             Ok(())
@@ -107,20 +104,14 @@ impl Engine {
         let cids: Vec<u64> =
             self.mqtt.sessions.iter().filter(|(_, entry)| is_affected(entry)).map(|(&cid, _)| cid).collect();
         for cid in cids {
-            self.with_session(cid, now_ns, |session, host| {
-                session.resynchronize(host);
-                Ok(())
-            });
+            self.with_session(cid, now_ns, |session, host| session.resynchronize(host));
         }
     }
 
     /// Applies a connection's new permissions to its subscriptions.
     pub(in crate::engine) fn apply_mqtt_permissions(&mut self, cid: u64, now_ns: u64) {
         if self.mqtt.sessions.get(&cid).is_some_and(|entry| entry.handshake.is_none()) {
-            self.with_session(cid, now_ns, |session, host| {
-                session.apply_permissions(host);
-                Ok(())
-            });
+            self.with_session(cid, now_ns, |session, host| session.apply_permissions(host));
         }
     }
 }

@@ -77,18 +77,12 @@ impl Engine {
             Packet::Disconnect(code, expiry_s) => return self.handle_disconnect(slot, cid, code, expiry_s),
             Packet::Ack(kind, id, code) => {
                 let mut outcome = Ok(());
-                self.with_session(cid, now_ns, |session, host| {
-                    outcome = session.on_ack(host, kind, id, code);
-                    Ok(())
-                });
+                self.with_session(cid, now_ns, |session, host| outcome = session.on_ack(host, kind, id, code));
                 return outcome;
             }
             Packet::Unsubscribe(id, filters) => {
                 self.check_filter_count(cid, filters.len())?;
-                self.with_session(cid, now_ns, |session, _| {
-                    session.unsubscribe(id, &filters);
-                    Ok(())
-                });
+                self.with_session(cid, now_ns, |session, _| session.unsubscribe(id, &filters));
             }
             Packet::Ping => self.conns.send_packet(slot, PING_RESPONSE),
         }
@@ -111,10 +105,7 @@ impl Engine {
             tokens: self.conns.settings().sub_tokens_max as usize,
             subject_bytes: self.conns.settings().control_line_max,
         };
-        self.with_session(cid, now_ns, |session, host| {
-            session.subscribe(host, packet, limits);
-            Ok(())
-        });
+        self.with_session(cid, now_ns, |session, host| session.subscribe(host, packet, limits));
         Ok(())
     }
 

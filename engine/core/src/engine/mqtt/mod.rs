@@ -124,14 +124,12 @@ impl Engine {
 
     fn pass_to_session(&mut self, arrival: &Arrival, now_ns: u64) {
         match arrival.sid {
-            Sid::Consumer(number) => self.with_session(arrival.cid, now_ns, |session, host| {
-                session.on_delivery(host, number, arrival);
-                Ok(())
-            }),
-            Sid::Responses => self.with_session(arrival.cid, now_ns, |session, host| {
-                session.on_nats_response(host, arrival);
-                Ok(())
-            }),
+            Sid::Consumer(number) => {
+                self.with_session(arrival.cid, now_ns, |session, host| session.on_delivery(host, number, arrival))
+            }
+            Sid::Responses => {
+                self.with_session(arrival.cid, now_ns, |session, host| session.on_nats_response(host, arrival))
+            }
             _ => {
                 let mut tokens = arrival.subject.rsplit(|&byte| byte == b'.');
                 let Some((token, cid)) = tokens.next().and_then(Token::parse).zip(tokens.next().and_then(parse_number))
@@ -140,7 +138,7 @@ impl Engine {
                 };
                 // A client may publish to any subject of its own account, including this one.
                 if self.mqtt.sessions.get(&cid).is_some_and(|entry| entry.account == arrival.account) {
-                    self.with_session(cid, now_ns, |session, host| session.on_response(host, token, arrival));
+                    self.try_with_session(cid, now_ns, |session, host| session.on_response(host, token, arrival));
                 }
             }
         }
@@ -150,7 +148,7 @@ impl Engine {
         let Some(entry) = self.mqtt.sessions.get(&cid) else { return };
         let (is_closed, is_started) = (entry.slot.is_none(), entry.handshake.is_none());
         if is_started {
-            self.with_session(cid, now_ns, |session, host| {
+            self.try_with_session(cid, now_ns, |session, host| {
                 if is_closed {
                     session.close(host);
                 }
@@ -176,8 +174,16 @@ impl Engine {
         }
     }
 
-    /// Calls a session and schedules it to be advanced. A failure closes its connection.
-    fn with_session(
+    /// Calls a session and schedules it to be advanced.
+    fn with_session(&mut self, cid: u64, now_ns: u64, call: impl FnOnce(&mut Session, &mut SessionHost<'_>)) {
+        self.try_with_session(cid, now_ns, |session, host| {
+            call(session, host);
+            Ok(())
+        });
+    }
+
+    /// Like `with_session`, for a call that can fail. A failure closes the session's connection.
+    fn try_with_session(
         &mut self,
         cid: u64,
         now_ns: u64,

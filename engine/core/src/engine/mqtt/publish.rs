@@ -124,8 +124,7 @@ impl Engine {
         {
             let inbox = format!("_INBOX.{}-{cid}.", self.mqtt.settings.router_id);
             self.with_session(cid, now_ns, |session, host| {
-                reply = session.reply_subject(host, inbox.as_bytes(), &response, correlation);
-                Ok(())
+                reply = session.reply_subject(host, inbox.as_bytes(), &response, correlation)
             });
             if reply.is_some() {
                 block.response_topic(topic);
@@ -176,10 +175,7 @@ impl Engine {
             let text = "the client has more unacknowledged messages than the server's Receive Maximum";
             return Err(PacketError { code: reason::RECEIVE_MAXIMUM_EXCEEDED, text });
         }
-        self.with_session(cid, now_ns, |session, _| {
-            session.publish(publish.qos, publish.id, message);
-            Ok(())
-        });
+        self.with_session(cid, now_ns, |session, _| session.publish(publish.qos, publish.id, message));
         Ok(())
     }
 
