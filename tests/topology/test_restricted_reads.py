@@ -11,6 +11,7 @@ import pytest
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block
+from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
 from tests.kit.restricted_reads import DENIED, REVOKED, UNKNOWN, connect_reader, users
 from tests.kit.servers import ServerKind
@@ -80,7 +81,7 @@ def servers(tmp_path_factory):
         for name, listen in routes.items():
             config = f'server_tags: {name}\ncluster {{ name: HUB, listen: "{listen}", routes: [{urls}] }}\n'
             config += f'leafnodes {{ listen: "{leaf_address}" }}\n' if name == "n3" else ""
-            ours.start(name, config + join(name) + RESTRICTED + ours.jetstream(name, "domain: hub"))
+            ours.start(name, config + join(name) + RESTRICTED + ours.jetstream(name, "domain: hub"), monitoring=True)
         ours.start("far", join("far", "FAR") + RESTRICTED + IN_HUB_DOMAIN)
         ours.start("leaf", leaf("admin") + "fleet { restrict_reads: APP, routers: 2 }")
         real.start("real", join("real", "REAL") + IN_HUB_DOMAIN)
@@ -99,6 +100,10 @@ async def stream_seen_from(servers, site):
         await admin.fill(name, placement={"tags": ["n1"]})
         await eventually(lambda: reader.try_api(f"STREAM.INFO.{name}", within_s=1), within_s=30)
         yield name, admin, reader
+
+
+async def has_counted(server, cause):
+    return f'cause="{cause}"' in (await get(server, "/metrics")).text
 
 
 async def expect_payloads(client, expected):
@@ -141,6 +146,7 @@ async def test_binding_to_a_push_consumer_neither_reads_nor_loses_messages(serve
         await reader.client.send(f"SUB {deliver} 1\r\n".encode())
         if site == "nats_server_leafnode":
             await eventually(lambda: f'Subject "{deliver}"' in servers["n3"].log_text(), what="the hub's log line")
+            await eventually(lambda: has_counted(servers["n3"], "subscribe_denied"), within_s=30)
         else:
             await reader.client.expect_err(REVOKED.format(deliver))
         await admin.client.send(f"SUB {deliver} 1\r\n".encode())

@@ -93,7 +93,9 @@ impl Connections {
 
     /// Has the control plane log a denied publish.
     pub(crate) fn report_violation(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
-        self.count_refusal(slot, RefusalCause::PublishDenied, subject);
+        let cause =
+            if kind == Violation::Subscribe { RefusalCause::SubscribeDenied } else { RefusalCause::PublishDenied };
+        self.count_refusal(slot, cause, subject);
         self.emit_violation(slot, kind, (subject, None, b""));
     }
 
@@ -105,12 +107,7 @@ impl Connections {
     }
 
     /// Queues the event for a violation. A publish has no queue group and an empty sid.
-    pub(crate) fn emit_violation(
-        &mut self,
-        slot: u32,
-        kind: Violation,
-        (subject, queue, sid): (&[u8], Option<&[u8]>, &[u8]),
-    ) {
+    fn emit_violation(&mut self, slot: u32, kind: Violation, (subject, queue, sid): (&[u8], Option<&[u8]>, &[u8])) {
         let Some(conn) = self.slots.get(slot) else { return };
         self.events.push(Event::PermissionViolation {
             cid: conn.admission.cid,

@@ -8,7 +8,7 @@
 
 use crate::cluster::LOOP_PREFIX;
 use crate::engine::Engine;
-use crate::monitoring::{RefusalCause, Violation};
+use crate::monitoring::Violation;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{errors, ConnKind, GatewayReply, Message};
@@ -47,10 +47,7 @@ impl Engine {
     }
 
     fn close_for_violation(&mut self, slot: u32, kind: Violation, subject: &[u8], text: &[u8]) {
-        let cause =
-            if kind == Violation::Subscribe { RefusalCause::SubscribeDenied } else { RefusalCause::PublishDenied };
-        self.conns.count_refusal(slot, cause, subject);
-        self.conns.emit_violation(slot, kind, (subject, None, b""));
+        self.conns.report_violation(slot, kind, subject);
         let text = String::from_utf8_lossy(text).into_owned();
         self.close_now(slot, CloseReason::ProtocolViolation, Some(&text), "");
     }
