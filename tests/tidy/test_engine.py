@@ -24,9 +24,9 @@ CORE: Final = [
 STREAMS: Final = [
     path
     for path in paths("engine/streams/src", suffix=".rs")
-    if "/tests/" not in path and not path.endswith(("/tests.rs", "/wal/memory.rs"))
+    if "/tests/" not in path and not path.endswith("/tests.rs")
 ]
-"""Subject to the same rules as the core. The in-memory file system is only for tests."""
+"""Subject to the same rules as the core."""
 SIMULATION: Final = [path for path in paths("engine/sim/src", suffix=".rs") if not path.endswith("/main.rs")]
 """Must be deterministic for a given seed. Only `main.rs` may read the clock and the arguments."""
 SIDE_EFFECTS: Final = re.compile(

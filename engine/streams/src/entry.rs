@@ -158,6 +158,9 @@ pub(crate) fn decode(data: &[u8]) -> Option<(i64, Records<'_>)> {
     Some((now_ns, Records(rest)))
 }
 
+/// The longest subject that a record has room for. A transform can give a longer one.
+pub(crate) const SUBJECT_BYTES_MAX: usize = u16::MAX as usize;
+
 /// Returns the records of an entry, or none if its header is malformed.
 pub(crate) fn records_of(data: &[u8]) -> impl Iterator<Item = (RecordKind, &[u8])> {
     decode(data).into_iter().flat_map(|(_, records)| records)

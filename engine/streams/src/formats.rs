@@ -112,6 +112,8 @@ impl Rule {
     pub const STAGED_MESSAGES_STAY: Self = Self { since: 9 };
     /// A restore also keeps the last message's time and ID, and a consumer's initial sequences, reset and last ack.
     pub const COMPLETE_RESTORES: Self = Self { since: 9 };
+    /// No message is stored under a transformed subject that is too long for a record.
+    pub const BOUNDED_TRANSFORMS: Self = Self { since: 9 };
 
     /// Returns whether a deployment with this stored format follows the rule.
     #[inline]

@@ -127,6 +127,7 @@ impl Publisher {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
+        validation::check_subject_size(inbound, ctx.format)?;
         if is_fast_batch(inbound.reply) {
             return self.fast_batches.publish(inbound, inbound.reply, &self.limits, ingest, contents, ctx);
         }
@@ -193,7 +194,11 @@ impl Publisher {
             PublisherRecord::Fire(firing, _) if ctx.config.sealed || !contents.schedules().is_pending(firing) => {}
             PublisherRecord::Fire(_, message) => {
                 let seed = contents.store().totals().last_seq;
-                self.with_transform(&message, seed, |_, message| ingest.store_generated(message, contents, ctx));
+                self.with_transform(&message, seed, |_, transformed| {
+                    // Nobody could be told of a rejection, so the message keeps its target as its subject.
+                    let fits = validation::check_subject_size(transformed, ctx.format).is_ok();
+                    ingest.store_generated(if fits { transformed } else { &message }, contents, ctx)
+                });
             }
         }
         matches!(record, PublisherRecord::Fire(..))
@@ -255,7 +260,8 @@ impl Publisher {
         let subject = self.with_transform(inbound, seed, |_, message| message.subject.to_vec());
         let message = &InboundMessage { subject: &subject, ..*inbound };
         let headers = &PublishHeaders::parse_as(message.headers, ctx.format);
-        let admission = Candidate { message, headers, staged: None }.admit(ingest, contents, ctx);
+        let admission = validation::check_subject_size(message, ctx.format)
+            .and_then(|()| Candidate { message, headers, staged: None }.admit(ingest, contents, ctx));
         DryRun { is_duplicate: matches!(admission, Ok(Admission::Duplicate(_))), rejection: admission.err(), subject }
     }
 }

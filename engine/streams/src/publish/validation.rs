@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::counters::Counter;
 use crate::api::{require, ApiError, Discard, StreamConfig};
 use crate::encoding::headers::{fields, PublishHeaders};
-use crate::entry::InboundMessage;
+use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
+use crate::formats::{Format, Rule};
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::protocol::error_codes::ErrorCode;
@@ -74,6 +75,13 @@ pub(super) enum Rollup {
 pub(super) fn check_message_size(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
     let size = (message.headers.len() + message.payload.len()) as i64;
     require(config.max_msg_size < 0 || size <= config.max_msg_size, ErrorCode::MessageTooLarge)
+}
+
+/// Checks a subject after the stream's transform.
+#[inline]
+pub(super) fn check_subject_size(message: &InboundMessage<'_>, format: Format) -> Result<(), ApiError> {
+    let fits = message.subject.len() <= SUBJECT_BYTES_MAX || !format.has(Rule::BOUNDED_TRANSFORMS);
+    require(fits, ErrorCode::MessageTooLarge)
 }
 
 /// The checks that reject a message of a batch without affecting the batch.

@@ -1,5 +1,7 @@
 //! The leader's end of a consumer on an origin: gap detection, heartbeats and flow control.
 
+use natsfleet_core::protocol::error_codes::ErrorCode;
+
 use super::admission::Rejection;
 use super::backlog::Backlog;
 use super::delivery::{copy_headers, parse_delivery_metadata, DeliveryMetadata};
@@ -9,7 +11,7 @@ use super::{Outcome, SourcedMessage};
 use crate::api::{ApiError, Discard, Effects, StreamContext};
 use crate::api::{AttachSource, Notification, NotificationKind};
 use crate::encoding::headers::{find_header, push_number, push_with};
-use crate::entry::InboundMessage;
+use crate::entry::{InboundMessage, SUBJECT_BYTES_MAX};
 use crate::store::{BlockStorage, Store};
 
 /// The sequences of a delivery in the consumer and in the origin.
@@ -106,6 +108,9 @@ impl SourceSubscription {
             origin.is_external_source,
         );
         let subject = origin.map_subject(subject, ctx.rng);
+        if subject.len() > SUBJECT_BYTES_MAX {
+            return self.fail(&ErrorCode::MessageTooLarge.into(), ctx.out);
+        }
         let message =
             InboundMessage { tag: 0, subject: &subject, reply: b"", headers: &self.headers, payload: message.payload };
         let sourced = SourcedMessage { key: *key, seq, time_ns, identity: identity.as_bytes(), message, previous };

@@ -57,8 +57,8 @@ impl Tally {
 }
 
 impl<B: BlockStorage> Store<B> {
-    /// Like [`Store::count`], but does one step of a long count. If the step is over already, it only makes one short
-    /// attempt.
+    /// Does one step of counting the messages from `seq` on that match `filter`. If the step is over already, it only
+    /// makes one short attempt.
     pub fn count_in_steps(
         &self,
         filter: &mut Filter,

@@ -60,8 +60,7 @@ fn publish_work(message: &InboundMessage<'_>) -> u64 {
 impl<B: BlockStorage> Stream<B> {
     /// Returns why a committed entry cannot be applied. Skipping it would make this replica differ from the others.
     pub fn check_entry(&self, data: &[u8]) -> Result<(), String> {
-        let records = entry::decode(data).into_iter().flat_map(|(_, records)| records);
-        records
+        entry::records_of(data)
             .filter(|(kind, _)| *kind == RecordKind::Command)
             .try_for_each(|(_, body)| CommandRecord::read(body).map(drop))
     }
@@ -244,7 +243,7 @@ impl<B: BlockStorage> Stream<B> {
     /// Deliveries, acks and early commands have happened, so their records are proposed again. The caller puts them ahead of all later
     /// ones: a log that had the later deliveries without these would pass over their messages after a restart.
     pub fn reject_entry(&mut self, data: &[u8], error: &ApiError, out: &mut Effects) {
-        for (kind, body) in entry::decode(data).into_iter().flat_map(|(_, records)| records) {
+        for (kind, body) in entry::records_of(data) {
             match kind {
                 RecordKind::Publishes => {
                     InboundMessages::new(body).for_each(|message| self.reject_publish(&message, error, out))

@@ -400,6 +400,20 @@ fn subjects_are_transformed_and_messages_republished() {
     assert_eq!(harness.query(json!({"message": {"last_by_subj": "b.*"}}))["data"], json!("aGVsbG8="));
 }
 
+/// Repeats a subject's second token 17 times.
+fn growing_transform(source: &str) -> Value {
+    let destination = ["$1"; 17].join(".");
+    json!({"src": source, "dest": destination})
+}
+
+#[test]
+fn subject_that_a_transform_makes_too_long_is_rejected() {
+    let mut harness = Harness::new(json!({"subject_transform": growing_transform("a.*")}));
+    let [longest, too_long] = [3854, 3855].map(|bytes| harness.publish(&format!("a.{}", "x".repeat(bytes)), "kept"));
+    assert!(!longest.contains("error") && too_long.contains("10054"), "{longest} {too_long}");
+    assert_eq!(harness.stored(), [(1, "kept".into())]);
+}
+
 #[test]
 fn direct_get_responses() {
     let mut harness = Harness::new(json!({"allow_direct": true}));

@@ -37,6 +37,17 @@ fn repeating_schedule_fires_once_after_downtime() {
 }
 
 #[test]
+fn target_that_a_transform_makes_too_long_is_kept() {
+    let transform = growing_transform("a.out.*");
+    let mut harness =
+        Harness::new(json!({"allow_msg_schedules": true, "allow_rollup_hdrs": true, "subject_transform": transform}));
+    let target = format!("a.out.{}", "x".repeat(4000));
+    harness.publish_with("a.s", &[EVERY_10S[0], &format!("Nats-Schedule-Target: {target}")], "x");
+    harness.advance(10 * SECOND);
+    assert_eq!(harness.query(json!({"message": {"seq": 2}}))["subject"], json!(target));
+}
+
+#[test]
 fn occurrence_that_is_proposed_twice_is_stored_once() {
     for (pattern, want) in [(EVERY_10S[0], &[1, 2][..]), ("Nats-Schedule: @at 1970-01-01T00:00:11Z", &[2])] {
         let mut harness = scheduling();

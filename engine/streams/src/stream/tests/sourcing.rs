@@ -97,6 +97,16 @@ fn sourced_message_has_source_header() {
     assert_eq!(harness.headers(2), "NATS/1.0\r\nNats-Stream-Source: O 4 s.> t.> s.4 i\r\n\r\n");
 }
 
+#[test]
+fn subject_that_a_transform_makes_too_long_stops_the_source() {
+    let source = json!({"name": "O", "subject_transforms": [super::growing_transform("s.*")]});
+    let mut harness = Harness::new(json!({"sources": [source]}));
+    attach(&mut harness);
+    receive(&mut harness, &format!("$JS.ACK.O.h.1.1.1.1.0@s.{}", "x".repeat(4000)), "", "one");
+    harness.run();
+    assert_eq!((&info(&mut harness)["error"]["err_code"], harness.stream.messages()), (&json!(10054), 0));
+}
+
 fn full_after_two(kind: &str) -> Harness {
     let origin = if kind == "mirror" { json!({"name": "O"}) } else { json!([{"name": "O"}]) };
     let mut harness = Harness::new(json!({kind: origin, "discard": "new", "max_msgs": 2}));
