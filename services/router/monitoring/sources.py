@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -70,6 +70,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""
+    sibling_links: Callable[[], Collection[int]] = tuple
 
     def leafnode_count(self, account: str) -> int:
         """Return the number of leafnode connections in an account."""

@@ -498,6 +498,7 @@ class SystemService:
             stopped_servers=lambda: self.events.known.list_stopped(time.monotonic_ns()),
             jetstream_stats=lambda: parse_jetstream_summary(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
+            sibling_links=tuple if self._siblings is None else self._siblings.links,
         )
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from typing import Any
 
 from tests.kit.clusters import clustered_pair, wait_for_delivery
+from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
@@ -64,6 +66,25 @@ async def test_delivery_includes_importing_accounts() -> None:
         service = (await get(server, "/why/delivery?account=B&subject=price")).json()
         (request,) = service["cases"][0]["requests"]
         assert (request["account"], len(request["cases"][0]["receivers"])) == ("A", 1)
+
+
+async def test_delivery_includes_the_clients_of_all_routers() -> None:
+    config = ACCOUNTS + "fleet { routers: 3 }"
+    async with running_server(OURS, monitoring=True, config=config) as server, AsyncExitStack() as stack:
+        for _ in range(24):
+            client = await stack.enter_async_context(raw_client(server))
+            await client.connect(user="a", **{"pass": "p"})
+            await client.subscribe("price", sid="1")
+            await client.subscribe("price", sid="2", queue="work")
+            await client.ping_pong()
+
+        async def says(account: str, ending: str) -> bool:
+            sentence = (await get(server, f"/why/delivery?account={account}&subject=price")).json()["sentence"]
+            return bool(sentence.endswith(ending))
+
+        receivers = "goes to 24 subscriptions here, one of 24 members of queue group work."
+        await eventually(lambda: says("A", f"in account A {receivers}"))
+        assert await says("B", f"on price, which there {receivers}")
 
 
 async def test_delivery_includes_remote_subscribers() -> None:

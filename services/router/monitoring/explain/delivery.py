@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
 
 from services.shared.engine.views import PublishOutcome, Receiver
+from services.shared.wire.go_json.fields import JsonObject
 
 DEPTH_MAX: Final = 8
 """Maximum number of service imports followed."""
@@ -20,6 +21,8 @@ class NameLookup(Struct, frozen=True, kw_only=True):
 
     account: Callable[[int], str]
     connection: Callable[[int], Mapping[str, Any]]
+    sibling_links: Collection[int] = ()
+    """These connections are left out, because the node's other routers list their own receivers."""
 
 
 def build_cases(
@@ -40,15 +43,24 @@ def build_cases(
             account, text = request.account, request.subject.decode(errors="replace")
             nested = build_cases(predict(account, text), names, predict=predict, depth=depth + 1)
             requests.append({"account": names.account(account), "subject": text, "cases": nested})
+        receivers = [item for item in prediction.receivers if item.cid not in names.sibling_links]
         cases.append(
             {
                 "percent": prediction.percent,
                 "subject": prediction.subject.decode(errors="replace"),
-                "receivers": [_receiver(item, names, subject=prediction.subject) for item in prediction.receivers],
+                "receivers": [_receiver(item, names, subject=prediction.subject) for item in receivers],
                 "requests": requests,
             }
         )
     return cases
+
+
+def merge_cases(cases: Sequence[JsonObject], others: Sequence[JsonObject]) -> None:
+    """Add the receivers of another router's cases. The cases of two routers differ only during a reload."""
+    for case, other in zip(cases, others, strict=False):
+        case["receivers"] += other["receivers"]
+        for request, same in zip(case["requests"], other["requests"], strict=False):
+            merge_cases(request["cases"], same["cases"])
 
 
 def _receiver(receiver: Receiver, names: NameLookup, *, subject: bytes) -> dict[str, Any]:

@@ -90,7 +90,9 @@ class ExplainEndpoints:
         if account not in self._sources.connect_handler.config.directory.accounts:
             raise EndpointError(f"Account {account} does not exist")
         numbers, engine = self._sources.numbers, self._sources.engine
-        names = explain_delivery.NameLookup(account=numbers.name, connection=self._connection_lookup())
+        names = explain_delivery.NameLookup(
+            account=numbers.name, connection=self._connection_lookup(), sibling_links=self._sources.sibling_links()
+        )
         cases = explain_delivery.build_cases(
             self._predict(account, subject, arrived=arrived),
             names,

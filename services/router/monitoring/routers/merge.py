@@ -1,4 +1,4 @@
-"""Merge the counters of a node's routers, and their CONNZ, SUBSZ, KICK and LDM responses."""
+"""Merge the counters of a node's routers, and their responses to `MERGED_ENDPOINTS`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from services.router.monitoring.explain import delivery
 from services.router.monitoring.pages import connz, subsz
 from services.shared.config.units import parse_duration_ns
 from services.shared.engine.views import AccountView, ServerTraffic, Totals, Traffic
@@ -28,7 +29,7 @@ _LISTS: Final[Mapping[str, type[_PageOptions]]] = {
     "SUBSZ": subsz.SubszOptions,
     "ACCOUNT.SUBSZ": subsz.SubszOptions,
 }
-MERGED_ENDPOINTS: Final = frozenset((*_LISTS, "KICK", "LDM"))
+MERGED_ENDPOINTS: Final = frozenset((*_LISTS, "KICK", "LDM", "WHYDELIVERY"))
 """The endpoints that every router must answer. For the others, adding up counters is enough."""
 
 
@@ -130,6 +131,7 @@ class MergedRequest:
 
     def __init__(self, endpoint: str, body: bytes) -> None:
         self.body = body
+        self._endpoint = endpoint
         self._options: _PageOptions | None = None
         if endpoint in _LISTS:
             try:
@@ -146,6 +148,11 @@ class MergedRequest:
             return local
         if self._options is not None:
             self._merge_pages([response["data"] for response in responses], self._options)
+        elif self._endpoint == "WHYDELIVERY":
+            first = responses[0]["data"]
+            for response in responses[1:]:
+                delivery.merge_cases(first["cases"], response["data"]["cases"])
+            first["sentence"] = delivery.summarize(first["subject"], first["account"], first["cases"])
         return encode_json(responses[0])
 
     def _merge_pages(self, pages: Sequence[JsonObject], options: _PageOptions) -> None:

@@ -7,7 +7,7 @@ queries its siblings and merges their responses with its own. Connection counts 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
@@ -115,6 +115,10 @@ class Siblings:
     def counters(self) -> Sequence[Counters]:
         """Return the latest counters of each sibling."""
         return tuple(self._counters.values())
+
+    def links(self) -> Collection[int]:
+        """Return the connection IDs of the links to the siblings."""
+        return self._counters.keys()
 
     def announce(self, advertised: AdvertisedCluster) -> None:
         """Broadcast the advertised cluster to the siblings."""
