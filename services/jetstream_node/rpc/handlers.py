@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -30,6 +31,7 @@ from services.shared.engine.operations import (
     StreamStates,
 )
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.times import rfc3339
 
 
 class RpcHandlers:
@@ -99,8 +101,9 @@ class RpcHandlers:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         stream = registered[1]
         match call:
-            case messages.GetInfo(now, versions, is_unused):
+            case messages.GetInfo(_, versions, is_unused):
                 state = EMPTY_STATE if is_unused else (await self._store.query(group, queries.InfoRequest())).state
+                now = rfc3339(time.time_ns())  # clients subtract `leader_since`, which may be after the request
                 return await self._info_builder.stream_info(stream, state, now=now, versions=versions)
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)

@@ -91,6 +91,7 @@ class GetInfo(Rpc[StreamInfo], frozen=True, tag="describe"):
     """Get stream info in API format."""
 
     now: str
+    """The time of the request. Only release 1.0.0 uses this."""
     versions: bool
     is_unused: bool = False
     """Describe the stream as it was created, without messages or consumers. Release 1.0.0 ignores this."""

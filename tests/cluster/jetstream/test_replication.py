@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,7 @@ async def test_stream_survives_leader_failure(tmp_path: Path) -> None:
     async with jetstream_cluster(tmp_path) as cluster:
         async with cluster.client("n1") as js:
             created = await js.create_stream("KEPT", num_replicas=3)
+            assert datetime.fromisoformat(created["ts"]) >= datetime.fromisoformat(created["cluster"]["leader_since"])
             for number in range(20):
                 assert (await js.publish("KEPT.a", b"%d" % number))["seq"] == number + 1
         victim = created["cluster"]["leader"]
