@@ -15,6 +15,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from services.shared.config.load import ConfigFiles
 from services.shared.config.options.node import Options
@@ -101,6 +102,7 @@ def run_node(launch: LaunchConfig) -> int:
         return EXIT_FAILED
     identity = _make_identity(options)
     forked = _fork_roles(node.plan.roles, launch.preforked)
+    node = replace(node, forked_uptime_s=time.clock_gettime(time.CLOCK_BOOTTIME))
 
     # Send the roles their plans first, so that they start up while the remaining modules are imported.
     running = {}

@@ -21,7 +21,7 @@ WAL_BYTES_MAX: Final = 2 << 30
 LOGIN_FAILURES_MIN: Final = 10
 RESTART_S: Final = 15 * 60
 START_S: Final = 30
-"""A role that started this soon after its supervisor has not restarted."""
+"""On release 1.0.0, a role that started this soon after its supervisor is taken not to have restarted."""
 DEGRADED_LISTED_MAX: Final = 3
 
 _INCIDENTS: Final = {
@@ -231,7 +231,7 @@ class _Checks:
             cause = f"{name} refused {logins.recent:,} logins in the last five minutes, most recently from {logins.last_ip}."
             yield self._problem("LoginsFailing", f"Logins are failing on {name}", cause, logins.since_s, server=name)
         for role in router.processes:
-            if role.started_s > max(router.started_s + START_S, self._seen.now_s - RESTART_S):
+            if role.started_s > max(router.forked_s or router.started_s + START_S, self._seen.now_s - RESTART_S):
                 title, cause = (
                     f"The {role.role} of {name} has restarted",
                     "It exited, and the supervisor started it again.",

@@ -204,7 +204,7 @@ class RouterEndpoints:
         return {"servers": [ServerName(server_id, name) for server_id, name in others.items()]}
 
     def _nodez(self, options: RequestOptions, requester: Requester) -> object:
-        report = nodez.nodez(self._sources, self._config.options, self._expiries, supervisor_pid=self._plan.node_pid)
+        report = nodez.nodez(self._sources, self._config.options, self._expiries, self._plan)
         return report
 
     def _resource_usage(self) -> varz.ResourceUsage:

@@ -72,7 +72,7 @@ def node_usage(supervisor_pid: int) -> list[RoleUsage]:
             pids = [int(pid) for pid in children.read().split()]
     except OSError:
         pids = [os.getpid()]
-    booted_s = _boot_time_s()
+    booted_s = boot_time_s()
     usages = [usage for pid in (supervisor_pid, *pids) if (usage := _usage(pid, booted_s=booted_s)) is not None]
     # A fresh fork still has the supervisor's name, so keep the first entry for each name.
     return list({usage.role: usage for usage in reversed(usages)}.values())[::-1]
@@ -80,7 +80,7 @@ def node_usage(supervisor_pid: int) -> list[RoleUsage]:
 
 def own_usage() -> RoleUsage | None:
     """Return the usage of this process."""
-    return _usage(os.getpid(), booted_s=_boot_time_s())
+    return _usage(os.getpid(), booted_s=boot_time_s())
 
 
 def can_open_file() -> bool:
@@ -92,7 +92,8 @@ def can_open_file() -> bool:
     return True
 
 
-def _boot_time_s() -> float:
+def boot_time_s() -> float:
+    """Return the Unix time at which the system's uptime was zero."""
     try:
         with open("/proc/stat", "rb") as stat:
             return next((float(line.split()[1]) for line in stat if line.startswith(b"btime ")), 0.0)

@@ -65,6 +65,8 @@ class RolePlan(Struct, frozen=True, kw_only=True):
     control: int | None = None
     node_pid: int
     started_ns: int
+    forked_uptime_s: float = 0
+    """The system's uptime by which the supervisor had started each role once."""
     incarnation: int = 0
     argv: tuple[str, ...] = ()
     git_commit: str = ""

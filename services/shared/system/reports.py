@@ -117,6 +117,8 @@ class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
     """Host and port of configured routes without a connection."""
     leaf_remotes: int
     leaf_remotes_connected: int
+    forked_s: float = 0
+    """A process that started after this Unix time has replaced another. Earlier releases send 0."""
     hub_errors: list[str] = []
     internal_errors: dict[str, int] = {}
     """Counts by role since the router started. Earlier releases send none."""

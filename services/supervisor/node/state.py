@@ -44,6 +44,7 @@ class Node(Struct, frozen=True, kw_only=True):
     pid: int
     started_ns: int
     commit: str
+    forked_uptime_s: float = 0
 
     def build_role_plan(self, spec: RoleSpec, *, options: Options, identity: Identity, incarnation: int) -> RolePlan:
         """Build the plan for one incarnation of a role. The descriptor numbers in it are the supervisor's."""
@@ -62,6 +63,7 @@ class Node(Struct, frozen=True, kw_only=True):
             ports={name: listener.port for name, listener in listeners.items()},
             node_pid=self.pid,
             started_ns=self.started_ns,
+            forked_uptime_s=self.forked_uptime_s,
             incarnation=incarnation,
             argv=self.argv,
             git_commit=self.commit,

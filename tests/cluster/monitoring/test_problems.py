@@ -91,6 +91,14 @@ async def test_rejected_reload_is_a_problem_until_one_succeeds(fleet):
     assert await problems(server, "ReloadRejected") == []
 
 
+async def test_role_that_exits_right_after_the_start_is_a_problem(fleet):
+    fleet.start("n1", ACCOUNTS + fleet.jetstream("n1"), monitoring=True)
+    server = fleet["n1"]
+    assert await problems(server, "RoleRestarted") == []
+    os.kill(server.role_pid("nf-jetstream"), signal.SIGKILL)
+    await until_problem(server, "RoleRestarted")
+
+
 async def test_links_that_never_came_up_name_their_cause(fleet):
     own, west, leaf = fleet.addresses("own", "west", "leaf").values()
     gateway = f'gateway {{ name: east, listen: "{own}", gateways: [{{name: west, url: "nats://{west}"}}] }}'

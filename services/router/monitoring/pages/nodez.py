@@ -18,7 +18,8 @@ from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
 from services.shared.net.tls_files import read_file
-from services.shared.process.node_usage import can_open_file, node_usage
+from services.shared.process.node_usage import boot_time_s, can_open_file, node_usage
+from services.shared.process.role_plan import RolePlan
 from services.shared.system.harms import merge_harms
 from services.shared.system.reports import Expiry, LimitUse, Process, RouterReport
 from services.shared.telemetry.release import PRODUCT_VERSION
@@ -46,7 +47,7 @@ def visible_servers(sources: MonitoringSources, options: Options, *, cluster: st
     }
 
 
-def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], *, supervisor_pid: int) -> RouterReport:
+def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], plan: RolePlan) -> RouterReport:
     """Build the NODEZ response. `expiries` comes from `file_expiries`."""
     remotes = options.leafnodes.remotes if options.leafnodes is not None else ()
     accounts = [
@@ -62,12 +63,13 @@ def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], 
     now_s = sources.wall_ns() / 1e9
     logins = [sources.failures.logins(now_s), *(counters.logins for counters in sources.siblings())]
     connected = {(leaf.name, leaf.account) for leaf in sources.leafnodes()}
-    processes = msgspec.convert(node_usage(supervisor_pid), list[Process], from_attributes=True)
+    processes = msgspec.convert(node_usage(plan.node_pid), list[Process], from_attributes=True)
     gateways, clusters = options.gateway.gateways if options.gateway is not None else (), sources.clusters()
     return RouterReport(
         version=PRODUCT_VERSION,
         has_jetstream=options.jetstream is not None,
         processes=processes,
+        forked_s=boot_time_s() + plan.forked_uptime_s,
         expiries=expiries + accounts,
         unreachable_routes=sources.unreachable_routes(),
         leaf_remotes=sum(not remote.disabled for remote in remotes),
