@@ -123,6 +123,7 @@ class OutboundHandshake(Handshake[Outcome]):
         "_key",
         "_lines",
         "_mesh",
+        "_next_mode",
         "info",
     )
 
@@ -138,6 +139,8 @@ class OutboundHandshake(Handshake[Outcome]):
         self.info: RouteInfo | None = None
         """The peer's INFO, once it has been validated."""
         self._compression: str | None = None
+        self._next_mode = ""
+        """The S2 mode that starts with the peer's next byte, unless the peer rejects the CONNECT."""
         self.output = b""
 
     def release(self) -> None:
@@ -150,6 +153,9 @@ class OutboundHandshake(Handshake[Outcome]):
         lines = self._lines
         lines.received += data
         while True:
+            if self._next_mode and lines.received and not lines.received.startswith(b"-"):
+                mode, self._next_mode = self._next_mode, ""
+                return StartCompression(mode=mode, received=lines.take())
             before = lines.received
             line = lines.next()
             if line is None:
@@ -169,7 +175,7 @@ class OutboundHandshake(Handshake[Outcome]):
             return self._finish(lines.received)
         return check_line_length(lines)
 
-    def _handle_info(self, argument: bytes) -> Failed | StartCompression | None:
+    def _handle_info(self, argument: bytes) -> Failed | None:
         try:
             info = parse_info(argument)
         except MalformedLineError as error:
@@ -194,7 +200,8 @@ class OutboundHandshake(Handshake[Outcome]):
         if not mode:
             return self._send_info(info, self._compression, connect=connect)
         self.output += connect + self._mesh.info_line(gossip_mode=self._gossip_mode, compression=mode)
-        return StartCompression(mode=mode, received=self._lines.take())
+        self._next_mode = mode
+        return None
 
     def _send_info(self, info: RouteInfo, compression: str, *, connect: bytes = b"") -> Failed | None:
         key = self._mesh.claim(info, requested=self._expected[1] if self._expected is not None else None)

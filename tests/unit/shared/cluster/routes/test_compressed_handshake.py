@@ -44,17 +44,13 @@ def test_both_sides_switch_at_same_byte(dialling: str, accepting: str, dialler: 
     one, other = handshake_pair(dialling, accepting)
     first_info = take(other)
     assert info_mode(first_info) == accepting
-    switch = one.receive(first_info)
-    assert isinstance(switch, StartCompression) and (switch.mode, switch.received, switch.info_line) == (
-        dialler,
-        b"",
-        b"",
-    )
+    assert one.receive(first_info) is None
     connect, _, info = take(one).partition(b"\r\n")
     assert connect.startswith(b"CONNECT ") and info_mode(info) == dialler
     switched = other.receive(connect + b"\r\n" + info)
     assert isinstance(switched, StartCompression) and (switched.mode, switched.received) == (acceptor, b"")
     assert take(other) == b"" and info_mode(switched.info_line) == acceptor
+    assert one.receive(switched.info_line) == StartCompression(mode=dialler, received=switched.info_line)
     assert one.receive(switched.info_line) is None
     registration, _, ping = take(one).partition(b"\r\n")
     assert info_mode(registration + b"\r\n") == dialler and ping == b"PING\r\n"
@@ -62,6 +58,13 @@ def test_both_sides_switch_at_same_byte(dialling: str, accepting: str, dialler: 
     assert isinstance(joined, Established) and joined.info.server_id == "A" and joined.rest == b"PING\r\n"
     outcome = one.receive(b"PONG\r\n")
     assert isinstance(outcome, Established) and outcome.info.server_id == "B"
+
+
+def test_rejected_login_is_read_uncompressed() -> None:
+    one, other = handshake_pair("s2_fast", "s2_fast")
+    assert one.receive(take(other)) is None and one.receive(b"-") is None
+    failed = one.receive(b"ERR 'Authorization Violation'\r\n")
+    assert isinstance(failed, Failed) and failed.text == "Route Error 'Authorization Violation'"
 
 
 def test_early_compressed_input_is_preserved() -> None:
