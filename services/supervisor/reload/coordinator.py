@@ -89,7 +89,7 @@ class ReloadCoordinator:
         try:
             reloaded = self.reloader.reload(wall_ns=self._wall_ns())
         except ReloadError as error:
-            self._log.write("ERR", f"Failed to reload server configuration: {error}")
+            self._log.write("ERR", f"Failed to reload server configuration: {str(error).rstrip()}")
             self._report(replace(self._rejections, reload_error=error.summary))
             self._respond(requester, error=str(error))
             return

@@ -44,8 +44,11 @@ def _authorization(entry: Entry) -> Fields:
 
 
 def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
-    elements = expect_list(entry.value, "Expected gateways field to be an array")
-    return tuple(_remote(entry, element) for element in elements)
+    remotes = []
+    for element in expect_list(entry.value, "Expected gateways field to be an array"):
+        with entry.context.diagnostics.collecting():
+            remotes.append(_remote(entry, element))
+    return tuple(remotes)
 
 
 def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:

@@ -119,8 +119,11 @@ def _min_version(entry: Entry) -> str:
 
 
 def _remotes(entry: Entry) -> tuple[RemoteOptions, ...]:
-    elements = expect_list(entry.value, "Expected remotes field to be an array")
-    return tuple(_remote(element, entry.context) for element in elements)
+    remotes = []
+    for element in expect_list(entry.value, "Expected remotes field to be an array"):
+        with entry.context.diagnostics.collecting():
+            remotes.append(_remote(element, entry.context))
+    return tuple(remotes)
 
 
 def _remote(element: Value, context: SchemaContext) -> RemoteOptions:

@@ -30,10 +30,12 @@ class UrlRules(NamedTuple):
     def many(self, entry: Entry) -> tuple[str, ...]:
         """Read a list, and drop repeated URLs with a warning."""
         urls: dict[str, None] = {}
+        diagnostics = entry.context.diagnostics
         for element in as_list(entry.value):
-            if (url := self._check(element)) in urls:
-                entry.context.diagnostics.warn(self.redact(url), f"Duplicate {self.kind} entry detected", at=element.at)
-            urls[url] = None
+            with diagnostics.collecting():
+                if (url := self._check(element)) in urls:
+                    diagnostics.warn(self.redact(url), f"Duplicate {self.kind} entry detected", at=element.at)
+                urls[url] = None
         return tuple(urls)
 
     def _check(self, value: Value) -> str:

@@ -298,6 +298,20 @@ def test_size_of_another_type_is_shown_as_its_value() -> None:
         load('jetstream { info_queue_limit: ["a"] }')
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "gateway { name: a, port: 1, gateways: [5, { name: 5 } ] }",
+        "leafnodes { remotes: [5, { url: 5 } ] }",
+        "cluster { port: 1, routes: [5, nowhere ] }",
+    ],
+)
+def test_wrong_entry_of_a_list_does_not_hide_the_next(text: str) -> None:
+    with pytest.raises(InvalidOptionsError) as raised:
+        load(text)
+    assert len(str(raised.value).splitlines()) == 2, raised.value
+
+
 def test_all_errors_are_reported_after_warnings() -> None:
     text = (
         "foo: 1\nport: x\nping_interval: 5\nauthorization {user: 1, bar: 2\n"
