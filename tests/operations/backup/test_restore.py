@@ -295,24 +295,36 @@ async def test_stream_that_is_to_be_replaced_takes_no_restored_message(commands,
     assert await read_payloads(js, "ALL") == [b"1", b"2", b"3"]
 
 
+async def back_up_before_timers_expire(commands, js):
+    """Back up an idle consumer and a message that both expire, and return their lifetime. A slow machine gets a longer one."""
+    for lifetime_ns in (5 * SECOND_NS, 15 * SECOND_NS, 45 * SECOND_NS):
+        await js.create_stream("A", retention="interest", allow_msg_ttl=True)
+        await js.create_stream("CLOCK", max_age=lifetime_ns)
+        await js.create_consumer("A", "idle", inactive_threshold=lifetime_ns)
+        await js.publish("A.a", b"stays")
+        await js.publish("CLOCK.a")
+        await commands.run("backup")
+        if (await js.state("CLOCK"))["messages"] == (await js.state("A"))["consumer_count"] == 1:
+            return lifetime_ns
+        await js.api("STREAM.DELETE.A")
+        await js.api("STREAM.DELETE.CLOCK")
+    raise AssertionError("a backup of two messages took longer than 45 s")
+
+
 async def test_no_timer_runs_while_a_stream_is_staged(commands, js):
-    await js.create_stream("A", retention="interest", allow_msg_ttl=True)
-    await js.create_stream("CLOCK", max_age=6 * SECOND_NS)
     await js.create_stream("LARGE")
     await publish_random(js, "LARGE.a", 60)
-    await js.create_consumer("A", "idle", inactive_threshold=5 * SECOND_NS)
+    await commands.run("backup")  # so that the next run has little to copy
+    lifetime_ns = await back_up_before_timers_expire(commands, js)
     async with jetstream_client(commands.server, "app") as other:
-        await other.publish("A.a", b"stays")
-        await other.publish("CLOCK.a")
-        await commands.run("backup")
         for name in await names(other):
             await other.api(f"STREAM.DELETE.{name}")
         async with commands.tool.running(*commands.arguments("restore")) as running:
             await eventually(lambda: "[2/3]" in running.text(), within_s=60)
             running.process.send_signal(signal.SIGSTOP)
-            await other.create_stream("LATER", max_age=6 * SECOND_NS)
+            await other.create_stream("LATER", max_age=lifetime_ns + SECOND_NS)
             await other.publish("LATER.a")
-            await other.wait_for_messages("LATER", 0)
+            await other.wait_for_messages("LATER", 0, within_s=90)
             assert (await other.state("CLOCK"))["messages"] == (await other.state("A"))["consumer_count"] == 1
             running.process.send_signal(signal.SIGCONT)
             assert await trio.to_thread.run_sync(running.process.wait, 60) == 0, running.text()
