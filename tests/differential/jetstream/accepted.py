@@ -167,6 +167,11 @@ DIVERGING = (
         situations.lost_jobs_after_reset,
     ),
     Accepted(
+        "pull_at_step_down",
+        "nats-server ends an open pull at a change of leader. natsfleet passes it to the next leader.",
+        r'^stepdown inbox#/[0#]: "409 Leadership Change" != "<absent>"',
+    ),
+    Accepted(
         "resumed_delivery",
         "After an early resume, or a purge of pending messages, nats-server delivers only at the next event.",
         r'^(STREAM\.PURGE|CONSUMER\.PAUSE) (inbox#|push#)/[0#]: "<absent>" != ',
