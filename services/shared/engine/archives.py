@@ -25,8 +25,8 @@ class Summary(Struct, frozen=True):
     messages: int
     last_seq: int
     invalid_seq: int
-    """The sequence of an invalid message, or 0. Invalid means whitespace in the subject, a subject over 32 KiB, or a
-    sequence out of range or order.
+    """The sequence of an invalid message, or 0. Invalid means whitespace in the subject, a subject that is too long to
+    store, or a sequence out of range or order.
     """
     gaps: list[SequenceRange]
     sources: dict[str, int]

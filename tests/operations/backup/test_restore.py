@@ -296,7 +296,7 @@ async def test_stream_that_is_to_be_replaced_takes_no_restored_message(commands,
 
 
 async def back_up_before_timers_expire(commands, js):
-    """Back up an idle consumer and a message that both expire, and return their lifetime. A slow machine gets a longer one."""
+    """Back up an idle consumer and a message that both expire. Return their lifetime, which is longer on a slow machine."""
     for lifetime_ns in (5 * SECOND_NS, 15 * SECOND_NS, 45 * SECOND_NS):
         await js.create_stream("A", retention="interest", allow_msg_ttl=True)
         await js.create_stream("CLOCK", max_age=lifetime_ns)
@@ -330,6 +330,18 @@ async def test_no_timer_runs_while_a_stream_is_staged(commands, js):
             assert await trio.to_thread.run_sync(running.process.wait, 60) == 0, running.text()
         assert "CLOCK is active; its limits have removed 1 message(s)" in running.text()
         assert [each.payload for each in await fetch(other, "A", "idle", 1)] == [b"stays"]
+
+
+async def test_longest_subject_is_restored(fleet, tmp_path):
+    fleet.start("n1", accounts() + fleet.jetstream("n1") + "\nmax_control_line: 128KB")
+    commands, subject = Commands(tmp_path, fleet["n1"]), "S.".ljust(65_535, "x")
+    async with jetstream_client(fleet["n1"], "app") as js:
+        await js.create_stream("S")
+        await js.create_consumer("S", "worker")
+        assert (await js.publish(subject, b"kept"))["seq"] == 1
+        await commands.run("backup")
+        await commands.run("restore", "--replace")
+        assert [(each.subject, each.payload) for each in await fetch(js, "S", "worker", 1)] == [(subject, b"kept")]
 
 
 async def test_large_positions_and_initial_messages_are_restored(commands, js):

@@ -17,9 +17,9 @@ pub(crate) use transfer::{propose_entries, push_entries};
 
 use crate::api::SequenceRange;
 use crate::encoding::headers::find_header;
+use crate::entry::SUBJECT_BYTES_MAX;
 use crate::store::{Message, SEQUENCE_MAX};
 
-const SUBJECT_BYTES_MAX: usize = 32 << 10;
 /// `Nats-Stream-Source` has the stream, the sequence, the filters, the destinations and the subject, then the identity.
 const FIELDS_BEFORE_IDENTITY: usize = 5;
 
@@ -82,8 +82,8 @@ pub struct Summary {
     pub end: usize,
     pub messages: u64,
     pub last_seq: u64,
-    /// The sequence of an invalid message, or 0. Invalid means whitespace in the subject, a subject over 32 KiB, or a
-    /// sequence out of range or order.
+    /// The sequence of an invalid message, or 0. Invalid means whitespace in the subject, a subject that is too long to
+    /// store, or a sequence out of range or order.
     pub invalid_seq: u64,
     pub gaps: Vec<SequenceRange>,
     /// The last origin sequence in `Nats-Stream-Source` headers, by "NAME FILTER".
