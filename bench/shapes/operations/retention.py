@@ -14,11 +14,18 @@ from bench.shapes.stream import HELD, INFO, PAYLOAD, SECOND_NS, format_id
 
 _IDLE_CONSUMERS = 100
 _SHORT_NS = SECOND_NS // 10
+_YEAR_NS = 365 * 24 * 3600 * SECOND_NS
 _RETRY_PAUSE_S = 0.02
 
 
 def _update_description(trial: Trial) -> None:
     trial.repeat(lambda number: trial.stream.update(description=str(number)))
+    trial.stream.update()
+
+
+def _limit_consumers(trial: Trial) -> None:
+    """The server must check every consumer against the new limit, and none exceeds it."""
+    trial.once(lambda: trial.stream.update(consumer_limits={"inactive_threshold": _YEAR_NS}))
     trial.stream.update()
 
 
@@ -151,6 +158,7 @@ def list_operations() -> Iterator[Operation]:
     """Yield the operations of this module. The small ones remove the oldest messages, so they must run last."""
     small, large = partial(Operation, effect=Effect.SMALL), partial(Operation, effect=Effect.LARGE)
     yield Operation("update-description", _update_description, Effect.NONE, endpoints=("STREAM.UPDATE.*",))
+    yield Operation("update-consumer-limits", _limit_consumers, Effect.NONE)
     yield small("ttl-expiry", _expire_ttls)
     yield small("publish-at-subject-limit", _publish_at_subject_limit)
     yield small("publish-at-max-msgs", partial(_publish_at_limit, "max_msgs"))

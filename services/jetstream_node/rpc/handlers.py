@@ -15,7 +15,7 @@ from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.schema.config import count_consumer_replicas
+from services.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
@@ -30,6 +30,7 @@ from services.shared.engine.operations import (
     StreamSizes,
     StreamStates,
 )
+from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
@@ -110,11 +111,19 @@ class RpcHandlers:
             case messages.GetUsage():
                 state = (await self._store.query(group, queries.InfoRequest())).state
                 return _describe_usage(*registered, state.bytes)
-            case messages.GetConsumers():
-                return messages.ConsumerConfigs(
-                    {name: asdict(consumer.config) for name, consumer in stream.consumers.items()}
-                )
+            case messages.GetConsumers(exceeding):
+                return messages.ConsumerConfigs(_describe_consumers(stream, exceeding))
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}")
+
+
+def _describe_consumers(stream: Stream, exceeding: StreamConsumerLimits | None) -> dict[str, JsonObject]:
+    if exceeding is None:
+        return {name: asdict(consumer.config) for name, consumer in stream.consumers.items()}
+    return {
+        name: {"inactive_threshold": each.config.inactive_threshold, "max_ack_pending": each.config.max_ack_pending}
+        for name, each in stream.consumers.items()
+        if exceeding.are_exceeded_by(each.config)
+    }
 
 
 def _describe_usage(account: Account, stream: Stream, size: int) -> messages.Usage:

@@ -8,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from msgspec import Raw, Struct, field
+from msgspec import Raw, Struct, ValidationError, convert, field
 
 from services.jetstream_node.backup.consumers import RestoreStep
 from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
-from services.jetstream_node.schema.config import ConsumerConfig
+from services.jetstream_node.schema.config import StreamConsumerLimits
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
 from services.shared.engine.commands import LoadResult
 from services.shared.engine.operations import TierUsage
 from services.shared.telemetry.release import STORE_FORMAT_MAX
-from services.shared.wire.go_json.decoding import from_json, variant_from_json
+from services.shared.wire.go_json.decoding import variant_from_json
 from services.shared.wire.go_json.fields import Inline, JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -69,16 +69,17 @@ class Term(Struct, frozen=True):
 
 
 class ConsumerConfigs(Struct, frozen=True):
-    """Configurations by consumer name. Earlier builds require the fields with default values too."""
+    """Configurations by consumer name. Releases up to 1.0.0 ask for all consumers, and require all their fields."""
 
     configs: dict[str, JsonObject]
 
-    def decode(self) -> dict[str, ConsumerConfig]:
-        """Raise ApiError if a configuration is malformed."""
+    def find_exceeding(self, limits: StreamConsumerLimits) -> list[str]:
+        """Return the sorted names of the consumers above `limits`. Raise ApiError if a configuration is malformed."""
         try:
-            return from_json(self.configs, dict[str, ConsumerConfig])
-        except ValueError as error:
+            settings = convert(self.configs, dict[str, StreamConsumerLimits])
+        except ValidationError as error:
             raise ApiError(ErrorCode.UNAVAILABLE, f"the stream's leader sent a malformed consumer: {error}") from None
+        return sorted(name for name, each in settings.items() if limits.are_exceeded_by(each))
 
 
 class Committed(Struct, frozen=True):
@@ -107,6 +108,9 @@ class GetTerm(Rpc[Term], frozen=True, tag="term"):
 
 class GetConsumers(Rpc[ConsumerConfigs], frozen=True, tag="consumers"):
     """Get the configurations of the stream's consumers."""
+
+    exceeding: StreamConsumerLimits | None = None
+    """Get only the consumers above these limits, and only the limited fields. Releases up to 1.0.0 ignore this."""
 
 
 class RestoreConsumer(Rpc[object], frozen=True, tag="order"):

@@ -76,6 +76,13 @@ class StreamConsumerLimits(Struct, frozen=True, omit_defaults=True):
     inactive_threshold: Duration = 0
     max_ack_pending: int = 0
 
+    def are_exceeded_by(self, consumer: ConsumerConfig | StreamConsumerLimits) -> bool:
+        """Return whether a consumer's settings are above one of these maximums."""
+        return (
+            0 < self.max_ack_pending < consumer.max_ack_pending
+            or 0 < self.inactive_threshold < consumer.inactive_threshold
+        )
+
 
 class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """Fields are in the order of API responses. `streams.validation` fills in the server's defaults."""

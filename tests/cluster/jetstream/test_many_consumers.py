@@ -1,4 +1,4 @@
-"""A new leader takes over more consumers than it loads in one batch."""
+"""Operations that involve all consumers of a stream: a change of leader, and new consumer limits."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 from services.shared.process.batches import PAGE_SIZE
 from tests.kit.jetstream_clusters import jetstream_cluster
 
+HOUR_NS = 3600 * 10**9
 NAMES = [f"C{number:04}" for number in range(2 * PAGE_SIZE)]
 
 
@@ -38,3 +39,21 @@ async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
         await js.api(f"CONSUMER.DELETE.S.{NAMES[-1]}")
         await js.api("CONSUMER.CREATE.S.NEW", stream_name="S", config=config)
         assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == [*NAMES[1:-1], "NEW"]
+
+
+async def test_new_consumer_limits_are_checked_wherever_the_stream_is_led(tmp_path):
+    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+        stream = {"name": "S", "subjects": ["S.>"], "num_replicas": 3}
+        await js.create_stream("S", num_replicas=3)
+        await js.create_consumer("S", "pending", max_ack_pending=6)
+        await js.create_consumer("S", "within", max_ack_pending=5, inactive_threshold=HOUR_NS)
+        await js.create_consumer("S", "idle", max_ack_pending=1, inactive_threshold=2 * HOUR_NS)
+        for leader in cluster.names:
+            await cluster.transfer_leadership("S", to=leader, via="n1")
+            limits = {"max_ack_pending": 5, "inactive_threshold": HOUR_NS}
+            description = await js.expect_api_error("STREAM.UPDATE.S", 10069, **stream, consumer_limits=limits)
+            assert description == "change to limits violates consumers: idle, pending"
+        limits = {"max_ack_pending": 6, "inactive_threshold": 2 * HOUR_NS}
+        assert (await js.api("STREAM.UPDATE.S", **stream, consumer_limits=limits))["config"][
+            "consumer_limits"
+        ] == limits

@@ -29,7 +29,7 @@ from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamConsumerLimits
+from services.jetstream_node.schema.config import StreamConfig, StreamConsumerLimits
 from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.info import StreamInfo
@@ -205,9 +205,14 @@ class StreamHandlers:
         self._capacity.check_stream(account, config, replacing=stream)
         validation.check_subject_overlap(config, account.overlap_candidates(config))
         if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
-            results = await self._rpc.call_leader(stream.group, messages.GetConsumers())
-            _check_consumer_limits(results.decode(), config)
+            await self._check_consumer_limits(stream, config.consumer_limits)
         return config
+
+    async def _check_consumer_limits(self, stream: Stream, limits: StreamConsumerLimits) -> None:
+        """Reject new `consumer_limits` that an existing consumer would exceed."""
+        consumers = await self._rpc.call_leader(stream.group, messages.GetConsumers(exceeding=limits))
+        if names := consumers.find_exceeding(limits):
+            raise ApiError(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(names)}")
 
     async def delete(self, request: Request) -> Success:
         """Delete a stream. A restore can have the stream's staged replacement take its place."""
@@ -316,16 +321,3 @@ class StreamHandlers:
             error.is_error = False
             raise
         return Success()
-
-
-def _check_consumer_limits(consumers: dict[str, ConsumerConfig], config: StreamConfig) -> None:
-    """Reject new `consumer_limits` that an existing consumer would exceed."""
-    limits = config.consumer_limits
-    max_ack_pending, max_inactive_ns = limits.max_ack_pending, limits.inactive_threshold
-    violated = [
-        name
-        for name, consumer in sorted(consumers.items())
-        if (0 < max_ack_pending < consumer.max_ack_pending) or (0 < max_inactive_ns < consumer.inactive_threshold)
-    ]
-    if violated:
-        raise ApiError(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(violated)}")

@@ -14,7 +14,7 @@ from services.jetstream_node.rpc.messages import (
     decode_peer_call,
     decode_responses,
 )
-from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig
+from services.jetstream_node.schema.config import ConsumerConfig, StreamConfig, StreamConsumerLimits
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import JsonObject
@@ -41,6 +41,7 @@ CALLS = [
     {"usage": {}},
     {"term": {}},
     {"consumers": {}},
+    {"consumers": {"exceeding": {"max_ack_pending": 5}}},
     {"restore": {}},
     {"order": {"set_state": {"name": "C", "state": {"pending": {}}}}},
     {"order": {"create_consumer": {"name": "C", "config": to_json(ConsumerConfig()), "created": "t"}}},
@@ -89,7 +90,17 @@ def test_peer_cannot_propose_an_entry_that_needs_validation(entry: JsonObject) -
 
 def test_malformed_consumer_configuration_is_an_api_error() -> None:
     with pytest.raises(ApiError, match="malformed consumer"):
-        ConsumerConfigs({"C": {"max_ack_pending": "many"}}).decode()
+        ConsumerConfigs({"C": {"max_ack_pending": "many"}}).find_exceeding(StreamConsumerLimits(max_ack_pending=5))
+
+
+def test_consumers_above_a_limit_are_found_in_the_full_response_of_an_earlier_release() -> None:
+    configs = {
+        "pending": ConsumerConfig(max_ack_pending=6),
+        "within": ConsumerConfig(max_ack_pending=5, inactive_threshold=9),
+        "idle": ConsumerConfig(inactive_threshold=10),
+    }
+    response = ConsumerConfigs({name: msgspec.structs.asdict(config) for name, config in configs.items()})
+    assert response.find_exceeding(StreamConsumerLimits(inactive_threshold=9, max_ack_pending=5)) == ["idle", "pending"]
 
 
 def test_unknown_call_is_rejected() -> None:
