@@ -41,7 +41,7 @@ class WorkLimit:
 
 def get_filters(config: ConsumerConfig) -> list[str]:
     """Return the consumer's filter subjects. An empty list matches every message."""
-    return [config.filter_subject] if config.filter_subject else config.filter_subjects
+    return [config.filter_subject] if config.filter_subject else list(config.filter_subjects)
 
 
 def has_redundant_filter(filters: Sequence[str]) -> bool:

@@ -127,8 +127,11 @@ class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     metadata: dict[str, str] = {}
 
 
-class ConsumerConfig(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Fields are in the order of API responses. `consumers.validation` fills in the server's defaults."""
+class ConsumerConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """Fields are in the order of API responses. `consumers.validation` fills in the server's defaults.
+
+    A full garbage collection visits every list in one step of the control plane, but no tuple of strings or numbers.
+    """
 
     durable_name: str = ""
     name: str = ""
@@ -139,9 +142,9 @@ class ConsumerConfig(Struct, frozen=True, kw_only=True, omit_defaults=True):
     ack_policy: Always[Literal["none", "all", "explicit", "flow_control"]] = "none"
     ack_wait: Duration = 0
     max_deliver: int = 0
-    backoff: list[Duration] = []
+    backoff: tuple[Duration, ...] = ()
     filter_subject: str = ""
-    filter_subjects: list[str] = []
+    filter_subjects: tuple[str, ...] = ()
     replay_policy: Always[Literal["instant", "original"]] = "instant"
     rate_limit_bps: Uint64 = 0
     sample_freq: str = ""
@@ -162,7 +165,7 @@ class ConsumerConfig(Struct, frozen=True, kw_only=True, omit_defaults=True):
     sourcing: bool = False
     metadata: dict[str, str] = {}
     pause_until: Time = ""
-    priority_groups: list[str] = []
+    priority_groups: tuple[str, ...] = ()
     priority_policy: Annotated[PriorityPolicy, Choice(aliases={"none": ""})] = ""
     priority_timeout: Duration = 0
 

@@ -84,7 +84,7 @@ def build_consumer_request(
         ack_wait=ACK_WAIT_NS,
         max_deliver=1,
         filter_subject=filters[0] if len(filters) == 1 else "",
-        filter_subjects=filters if len(filters) > 1 else [],
+        filter_subjects=tuple(filters) if len(filters) > 1 else (),
         flow_control=True,
         idle_heartbeat=SECOND_NS,
         inactive_threshold=INACTIVE_NS,

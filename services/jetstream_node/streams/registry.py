@@ -75,8 +75,11 @@ class StreamTotals:
         )
 
 
-class Consumer(Struct, eq=False):
-    """A registered consumer. `watch` is the ID of the interest watch on its deliver subject, or 0."""
+class Consumer(Struct, eq=False, gc=False):
+    """A registered consumer. `watch` is the ID of the interest watch on its deliver subject, or 0.
+
+    The garbage collector does not visit consumers, so no field may refer back to one.
+    """
 
     name: str
     config: ConsumerConfig

@@ -12,7 +12,7 @@ SOURCING = ConsumerConfig(direct=True, sourcing=True)
 
 
 def filtered(*subjects: str) -> ConsumerConfig:
-    return ConsumerConfig(filter_subjects=list(subjects))
+    return ConsumerConfig(filter_subjects=subjects)
 
 
 def test_names_follow_changes() -> None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Annotated, Literal
 
 import pytest
 from msgspec import field
 
 from services.jetstream_node.schema.config import ConsumerConfig
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.decoding import decode, decode_consumer_config, decode_optional, is_empty
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.registry import Consumer
 from services.shared.wire.go_json.decoding import from_json
 from services.shared.wire.go_json.encoding import to_json
 from services.shared.wire.go_json.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
@@ -97,3 +99,13 @@ def test_empty_object_counts_as_empty() -> None:
 )
 def test_restored_consumer_metadata_of_any_type_loads(stored, expected):
     assert from_json({"metadata": stored}, ConsumerConfig).metadata == expected
+
+
+def test_garbage_collection_does_not_grow_with_the_consumers():
+    document = b'{"filter_subjects":["a","b"],"backoff":[1,2],"priority_groups":["g"]}'
+    consumer = Consumer("C", decode_consumer_config(document), "t")
+    gc.collect()
+    config = consumer.config
+    assert not any(
+        map(gc.is_tracked, (consumer, config, config.filter_subjects, config.backoff, config.priority_groups))
+    )
