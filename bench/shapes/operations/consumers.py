@@ -112,6 +112,25 @@ def _page(call: str, trial: Trial) -> None:
     trial.repeat(lambda _: expect("consumers", trial.connection.call(f"{call}.{STREAM}").total, trial.shape.consumers))
 
 
+def _monitor(trial: Trial) -> None:
+    """Fetch the page from which Prometheus exporters read every consumer."""
+
+    def action() -> None:
+        page = trial.nodes.deployment.fetch(0, "/jsz?consumers=true&config=true", trial.nodes.timeout_s)
+        expect("consumers", page.count(b'"num_ack_pending"'), trial.shape.consumers)
+
+    trial.once(action)
+
+
+def _scrape(trial: Trial) -> None:
+    def action() -> None:
+        lines = trial.nodes.deployment.fetch(0, "/metrics", trial.nodes.timeout_s).splitlines()
+        totals = [float(line.split()[1]) for line in lines if line.startswith(b"natsfleet_jetstream_consumers ")]
+        expect("consumers", totals, [trial.shape.consumers])
+
+    trial.once(action)
+
+
 def _pause(trial: Trial) -> None:
     def action(_: int) -> None:
         call = f"CONSUMER.PAUSE.{STREAM}.{CONSUMER}"
@@ -194,6 +213,8 @@ def list_operations() -> Iterator[Operation]:
     yield read("consumer-info", _info, endpoints=("CONSUMER.INFO.*.*",))
     yield read("consumer-names", partial(_page, "CONSUMER.NAMES"), endpoints=("CONSUMER.NAMES.*",))
     yield read("consumer-list", partial(_page, "CONSUMER.LIST"), endpoints=("CONSUMER.LIST.*",))
+    yield read("consumer-monitoring", _monitor)
+    yield read("consumer-metrics", _scrape, is_ours_only=True)
     for kind in FILTER_KINDS:
         lookup = partial(read, is_prefix_lookup=kind == "prefix")
         for policy in get_args(_Policy):

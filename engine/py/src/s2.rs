@@ -86,7 +86,7 @@ impl S2Session {
     /// Compresses `data` as a Snappy stream, which S2 readers accept too.
     #[staticmethod]
     fn encode_snappy<'py>(py: Python<'py>, data: &[u8]) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &encode_snappy(data))
+        PyBytes::new(py, &py.detach(|| encode_snappy(data)))
     }
 }
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.info import (
@@ -16,15 +16,16 @@ from services.jetstream_node.cluster.info import (
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring import jsz, raftz
+from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.schema.info import ConsumerInfo
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import META, Counters, DiskWaits, GroupStatus, LocalUsage
 from services.shared.system.jetstream_status import ApiBacklog, DiskWaitStats, JszOptions, MetaClusterInfo
+from services.shared.wire.json_text import encode_json
 
 
 class StatsCollector:
@@ -104,50 +105,39 @@ class StatsCollector:
     async def _describe(self, stream: Stream, options: JszOptions, *, now: str) -> jsz.StreamDetail:
         builder = self._info_builder
         view = await self._store.query(stream.group, queries.InfoRequest(at_once=True))
-        cluster, origins = (
-            await builder.cluster_info(stream) or builder.standalone_cluster,
-            await builder.origins(stream),
-        )
-        listed, direct = list[ConsumerInfo](), list[ConsumerInfo]()
-        for consumer, consumer_view in await self._query_consumers(stream) if options.consumer else ():
-            info = await builder.consumer_info(stream, consumer, consumer_view, now=now)
-            (direct if consumer.config.direct else listed).append(
-                info if options.config else replace(info, config=None)
-            )
-        # Info about a single replica names no group, but this page does.
-        group = format_stream_group_name(stream.config, stream.group) if options.raft and self.context else ""
-        return jsz.StreamDetail(
+        cluster, origins = await builder.cluster_info(stream), await builder.origins(stream)
+        detail = jsz.StreamDetail(
             name=stream.name,
             created=stream.created,
-            cluster=cluster,
+            cluster=cluster or builder.standalone_cluster,
             config=stream.encoded_config if options.config else None,
             state=view.state,
             dead_letters=view.dead_letters,
-            consumer_detail=listed,
-            direct_consumer_detail=direct if options.direct_consumer else [],
             mirror=origins.mirror,
             sources=origins.sources,
-            stream_raft_group=group,
-            consumer_raft_groups=[
-                jsz.ConsumerGroup(
-                    info.name,
-                    info.cluster.raft_group
-                    or format_group_name("C", stream.config, stream.group, replicas=1, consumer=info.name),
-                )
-                for info in listed
-                if group and info.cluster
-            ],
+            # Info about a single replica names no group, but this page does.
+            stream_raft_group=format_stream_group_name(stream.config, stream.group)
+            if options.raft and self.context
+            else "",
         )
 
-    async def _query_consumers(self, stream: Stream) -> list[tuple[Consumer, queries.ConsumerView]]:
-        """Return a stream's consumers in the order of their names. Only its leader has them in the registry."""
-        views = {view.name: view for view in await self._store.query(stream.group, queries.Consumers(at_once=True))}
-        definitions = await self._store.query(stream.group, queries.ConsumerDefinitions(after="", limit=sys.maxsize))
-        return [
-            (Consumer(each.name, decode_consumer_config(each.config), each.created), views[each.name])
-            for each in definitions
-            if each.name in views
-        ]
+        async def add_consumer(definition: queries.ConsumerDefinition, state: queries.ConsumerView) -> None:
+            # Only a stream's leader has its consumers in the registry.
+            consumer = Consumer(definition.name, decode_consumer_config(definition.config), definition.created)
+            if consumer.config.direct and not options.direct_consumer:
+                return
+            info = await builder.consumer_info(stream, consumer, state, now=now, stream_cluster=cluster)
+            encoded = Raw(encode_json(info if options.config else replace(info, config=None)))
+            (detail.direct_consumer_detail if consumer.config.direct else detail.consumer_detail).append(encoded)
+            if detail.stream_raft_group and info.cluster and not consumer.config.direct:
+                name = info.cluster.raft_group or format_group_name(
+                    "C", stream.config, stream.group, replicas=1, consumer=info.name
+                )
+                detail.consumer_raft_groups.append(jsz.ConsumerGroup(info.name, name))
+
+        if options.consumer:
+            await for_each_consumer(self._store, stream.group, add_consumer)
+        return detail
 
     async def has_consumer(self, account_name: str, stream_name: str, name: str) -> bool:
         """Return whether this node's replica of a stream has a consumer. A node without a replica has none."""

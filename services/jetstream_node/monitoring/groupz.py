@@ -12,6 +12,7 @@ from services.jetstream_node.cluster.info import ClusterContext, build_catch_up,
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
+from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
 from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
 from services.jetstream_node.schema.errors import ApiError
@@ -160,8 +161,13 @@ class GroupReporter:
 
     async def _consumers(self, options: GroupzOptions) -> list[ConsumerStatus]:
         assignment = self._machine.assignments.get((options.account, options.stream))
+        consumers = list[ConsumerStatus]()
+
+        async def add(_: queries.ConsumerDefinition, view: queries.ConsumerView) -> None:
+            consumers.append(msgspec.convert(view, ConsumerStatus, from_attributes=True))
+
         if assignment is not None and self._leaders.is_leader(assignment.group):
             with suppress(ApiError):  # deleted concurrently
-                views = await self._store.query(assignment.group, queries.Consumers(at_once=True))
-                return msgspec.convert(views, list[ConsumerStatus], from_attributes=True)
+                await for_each_consumer(self._store, assignment.group, add)
+                return consumers
         return []

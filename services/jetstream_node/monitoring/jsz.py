@@ -9,7 +9,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from msgspec.structs import asdict, replace
 
 from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.schema.info import ClusterInfo, ConsumerInfo, SourceInfo
+from services.jetstream_node.schema.info import ClusterInfo, SourceInfo
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.config.options.jetstream import JetStreamOptions
@@ -46,14 +46,16 @@ class ConsumerGroup(Struct, frozen=True):
 
 
 class StreamDetail(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The consumers are encoded while they are collected, so that encoding the response only has to copy them."""
+
     name: str
     created: str
     cluster: ClusterInfo
     config: Raw | None = None
     state: StreamState
     dead_letters: list[DeadLetterBacklog] = []
-    consumer_detail: list[ConsumerInfo] = []
-    direct_consumer_detail: list[ConsumerInfo] = []
+    consumer_detail: list[Raw] = []
+    direct_consumer_detail: list[Raw] = []
     mirror: SourceInfo | None = None
     sources: list[SourceInfo] = []
     stream_raft_group: str = ""

@@ -19,6 +19,7 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Consumer, Registry, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import Counters
+from services.shared.process.batches import PAGE_SIZE
 from services.shared.subjects.tokens import overlap
 from services.shared.system.reports import ConsumerStatus
 from services.shared.system.stream_lists import (
@@ -110,8 +111,12 @@ class StreamLister:
         if options.consumer_order == "name":
             views = await self._store.query(stream.group, queries.Consumers(names[page], at_once=True))
         else:
-            views = await self._store.query(stream.group, queries.Consumers(names, at_once=True))
-            views = nlargest(page.stop, views, key=attrgetter(options.consumer_order))[page]
+            views = []
+            for start in range(0, len(names), PAGE_SIZE):
+                query = queries.Consumers(names[start : start + PAGE_SIZE], at_once=True)
+                views += await self._store.query(stream.group, query)
+                views = nlargest(page.stop, views, key=attrgetter(options.consumer_order))
+            views = views[page]
         return [
             ConsumerRow(
                 status=msgspec.convert(view, ConsumerStatus, from_attributes=True),

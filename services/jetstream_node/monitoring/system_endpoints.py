@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -33,6 +34,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 STATS_INTERVAL_S: Final = 1.0
 """Interval between statistics updates to the routers."""
+_INLINE_BYTES_MAX: Final = 256 << 10
+"""A larger response is compressed on another thread."""
 _FLEET_ENDPOINTS: Final = ("GROUPZ", "MAINTENANCE", "STREAMZ")
 
 
@@ -122,7 +125,8 @@ class SystemEndpoints:
             text = self._services.handle(endpoint, body)
         if text is None:
             return
-        response = encode_response(text, request_headers=headers)
+        encode = partial(encode_response, text, request_headers=headers)
+        response = await trio.to_thread.run_sync(encode) if headers and len(text) > _INLINE_BYTES_MAX else encode()
         self._engine.publish([Message(account, reply, response["body"], headers=response["headers"])])
 
     async def _handle_fleet_endpoint(self, name: str, body: bytes) -> bytes:

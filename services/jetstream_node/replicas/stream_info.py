@@ -75,14 +75,23 @@ class InfoBuilder:
         *,
         now: str,
         versions: bool = False,
-        status: RaftStatus | None = None,
+        stream_cluster: ClusterInfo | None = None,
     ) -> ConsumerInfo:
-        """Describe a consumer, with the state in the stream worker's `view`."""
+        """Describe a consumer, with the state in the stream worker's `view`.
+
+        For a list, pass the stream's `cluster_info`. Its replicated consumers differ from it only in the group's name.
+        """
+        replicas = count_consumer_replicas(consumer.config, stream.config)
+        if replicas > 1 and stream_cluster is not None and stream_cluster.raft_group:
+            name = format_group_name("C", stream.config, stream.group, replicas=replicas, consumer=consumer.name)
+            cluster: ClusterInfo | None = replace(stream_cluster, raft_group=name, desired=None)
+        else:
+            cluster = await self.cluster_info(stream, consumer)
         return ConsumerInfo(
             stream_name=stream.name,
             name=consumer.name,
             created=consumer.created,
-            cluster=await self.cluster_info(stream, consumer, status=status),
+            cluster=cluster,
             config=encode_config(consumer.config, versions=versions),
             delivered=view.delivered,
             ack_floor=view.ack_floor,

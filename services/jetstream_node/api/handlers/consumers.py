@@ -29,7 +29,6 @@ from services.jetstream_node.transport.interest import InterestWatches
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.engine import commands, queries
 from services.shared.engine.commands import PauseResult
-from services.shared.engine.operations import GroupStatus
 from services.shared.engine.queries import ConsumerView
 from services.shared.wire.base62 import short_hash
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -197,12 +196,12 @@ class ConsumerHandlers:
         paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
         result = await self._store.query(stream.group, queries.Consumers(names)) if names else []
         views = {view.name: view for view in result}
-        status = (
-            await self._store.operate(GroupStatus(stream.group)) if views and stream.config.num_replicas > 1 else None
-        )
+        cluster = await self._info_builder.cluster_info(stream) if views else None
         now = request.now
         infos = [
-            await self._info_builder.consumer_info(stream, consumers[name], views[name], now=now, status=status)
+            await self._info_builder.consumer_info(
+                stream, consumers[name], views[name], now=now, stream_cluster=cluster
+            )
             for name in names
             if name in views and name in consumers
         ]
