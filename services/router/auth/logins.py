@@ -158,6 +158,7 @@ class Logins:
     def finish(self, login: Login, result: Authorized | Rejected) -> None:
         """Admit or reject the connection. There must be no wait between `decide` and this call."""
         cid = login.client.cid
+        started_ns = self.wall_ns()  # before `admit`, after which the client may already open a newer connection
         rejected = (
             result if isinstance(result, Rejected) else self._check_user_limit(cid, result) or login.admit(result)
         )
@@ -167,7 +168,7 @@ class Logins:
             self._reject(login, rejected)
         elif isinstance(result, Authorized):
             self.schedule_expiry(cid, result)
-            self._count(cid, result, started_ns=self.wall_ns())
+            self._count(cid, result, started_ns=started_ns)
 
     def _check_user_limit(self, cid: int, authorized: Authorized) -> Rejected | None:
         limit = user_usage(authorized).max_connections
