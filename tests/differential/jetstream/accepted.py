@@ -168,8 +168,9 @@ DIVERGING = (
     ),
     Accepted(
         "pull_at_step_down",
-        "nats-server ends an open pull at a change of leader. natsfleet passes it to the next leader.",
-        r'^stepdown inbox#/[0#]: "409 Leadership Change" != "<absent>"',
+        "nats-server ends an open pull at a change of leader. natsfleet passes it on, with a heartbeat if it has any.",
+        r'^stepdown inbox#/[0#](: "409 Leadership Change" != "<absent>"'
+        r'|/status: "409 Leadership Change" != "100 Idle Heartbeat")',
     ),
     Accepted(
         "resumed_delivery",
