@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import Counter
 from typing import NamedTuple
 
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from tests.differential.topologies.accepted import accepted_reason
 from tests.differential.topologies.generation import simplifications
 from tests.differential.topologies.model import Topology
-from tests.differential.topologies.network import Event, Network, running_networks
+from tests.differential.topologies.network import Event, Network, ReferenceStartError, running_networks
 
 ROUNDS_MAX = 12
 """Interest needs a few rounds to propagate, and the choice of a queue member can keep rounds from ever agreeing."""
@@ -42,6 +43,15 @@ class Result(NamedTuple):
 
 async def compare(topology: Topology) -> Result:
     """Run the topology twice at once, and probe both runs until they agree in two rounds in a row."""
+    # nats-server can refuse a valid login after it has loaded that account twice at once.
+    try:
+        return await _compare(topology)
+    except* ReferenceStartError:
+        print("nats-server failed to start a topology, so the topology runs once more", file=sys.stderr, flush=True)
+    return await _compare(topology)
+
+
+async def _compare(topology: Topology) -> Result:
     everything = tuple(server for cluster in topology.clusters for server in cluster.servers)
     # With a cache resolver, nats-server sometimes loses a gateway's interest in an account that it has yet to fetch.
     resolver = "memory" if topology.resolver == "cache" else topology.resolver

@@ -45,6 +45,10 @@ class Event(NamedTuple):
 Observation: TypeAlias = list[Event]
 
 
+class ReferenceStartError(Exception):
+    """A network of nats-servers alone has failed to start, which says nothing about natsfleet."""
+
+
 class Network:
     """The running servers and clients of a topology."""
 
@@ -66,6 +70,15 @@ class Network:
         """A message that arrives late is still added to its own round."""
 
     async def start(self) -> None:
+        try:
+            await self._start()
+        except AssertionError as error:
+            names = {name for cluster in self._topology.clusters for name in cluster.servers}
+            if names <= set(self._topology.nats_servers):
+                raise ReferenceStartError from error
+            raise
+
+    async def _start(self) -> None:
         topology = self._topology
         if topology.resolver == "url":
             web = await asyncio.start_server(self._serve_jwt, "127.0.0.1", self._ports["", "accounts"])
