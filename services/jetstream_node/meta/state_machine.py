@@ -36,7 +36,7 @@ class MoveOrigin(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     started: str = field(default="", name="begun")
 
 
-class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
     """A stream's record in the meta state. The JSON keys are part of the stored format.
 
     `peers` are the assigned nodes. `initial_voters` is cleared after a move. `move_index` is the log index of the move
@@ -119,6 +119,8 @@ class MetaStateMachine:
     def __init__(self) -> None:
         self.assignments: dict[tuple[str, str], StreamAssignment] = {}
         self.by_group: dict[int, StreamAssignment] = {}
+        self._encoded: dict[int, str] = {}
+        """The JSON of each assignment, by group, so that a snapshot only has to join them."""
         self.unsettled: set[int] = set()
         """The groups of the streams that are moving or lack peers."""
         self.loads = NodeLoads()
@@ -202,7 +204,7 @@ class MetaStateMachine:
 
     def _delete(self, account: str, name: str) -> StreamAssignment | None:
         if (before := self.assignments.pop((account, name), None)) is not None:
-            del self.by_group[before.group]
+            del self.by_group[before.group], self._encoded[before.group]
             self.unsettled.discard(before.group)
             self.loads.record(before.config, before.peers, -1)
         return before
@@ -218,6 +220,7 @@ class MetaStateMachine:
 
     def _put(self, before: StreamAssignment | None, after: StreamAssignment) -> AssignmentChange:
         self.assignments[after.account, after.config.name] = self.by_group[after.group] = after
+        self._encoded[after.group] = json.dumps(to_json(after))
         if before is not None:
             self.loads.record(before.config, before.peers, -1)
         self._track(after)
@@ -250,7 +253,7 @@ class MetaStateMachine:
             version=min(max(self.store_format, format_min), max(VERSIONS)),
             applied=self.applied,
             next_group=self._next_group,
-            streams=list(self.assignments.values()),
+            streams=[],
             nodes=list(self.nodes.values()),
             removed=list(self.removed.items()),
             membership_index=self.membership_index,
@@ -259,7 +262,9 @@ class MetaStateMachine:
             skipped=self._skipped,
             backups=self.backups,
         )
-        return json.dumps(to_json(snapshot))
+        head, _, tail = json.dumps(to_json(snapshot)).partition("[]")  # `streams` is the first list
+        streams = ", ".join([self._encoded[assignment.group] for assignment in self.assignments.values()])
+        return f"{head}[{streams}]{tail}"
 
     def restore(self, text: str) -> int:
         """Replace the state with a snapshot and return its version. Raise ValueError if that is unsupported."""
@@ -274,6 +279,8 @@ class MetaStateMachine:
                 f"but this release reads only up to {max(VERSIONS)}; run the release that wrote it"
             )
         snapshot = from_json(state, _Snapshot)
+        stored = zip(snapshot.streams, state.get("streams") or (), strict=True)
+        self._encoded = {assignment.group: json.dumps(value) for assignment, value in stored}
         self.applied = snapshot.applied
         self._next_group = snapshot.next_group
         self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}

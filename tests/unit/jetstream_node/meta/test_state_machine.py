@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import cProfile
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -129,3 +131,24 @@ def test_legacy_streams_belong_to_legacy_node() -> None:
 def test_unknown_entry_is_rejected() -> None:
     with pytest.raises(ValueError, match="unknown meta entry"):
         MetaStateMachine().apply(1, decode_entry({"other": {}}))
+
+
+def count_calls(function: Callable[[], object]) -> int:
+    with cProfile.Profile() as profile:
+        function()
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_snapshot_encodes_no_stream_again(is_restored: bool) -> None:
+    calls = []
+    for count in (1, 200):
+        machine = MetaStateMachine()
+        for index in range(1, count + 1):
+            machine.apply(index, create_entry(f"S{index}"))
+        expected = machine.snapshot()
+        if is_restored:
+            (machine := MetaStateMachine()).restore(expected)
+        calls.append(count_calls(machine.snapshot))
+        assert machine.snapshot() == expected
+    assert calls[0] == calls[1]
