@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import Counter
 from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
 
 from services.jetstream_node.consumers.filters import (
     END,
@@ -98,21 +99,18 @@ def _descend(by_token: dict[str, Group], nodes: list[_Node], limit: WorkLimit) -
     yield from ((by_token[token], children) for token, children in matching.items())
 
 
-class ConsumerIndex:
+class ConsumerIndex(Struct, eq=False, gc=False):
     """The consumers of a stream that this node leads. The names and filters are indexed from their first use on.
 
     A consumer is pending while its creation or update waits for its commit. It already counts toward limits and
     conflicts. The consumers of mirrors and sources never do.
     """
 
-    __slots__ = ("_configs", "_counted", "_filters", "_names", "_pending")
-
-    def __init__(self) -> None:
-        self._configs: dict[str, ConsumerConfig] = {}
-        self._pending: dict[str, ConsumerConfig] = {}
-        self._counted = Counter[ReplicaRule]()
-        self._names: list[str] | None = None
-        self._filters: FilterTree | None = None
+    _configs: dict[str, ConsumerConfig] = {}
+    _pending: dict[str, ConsumerConfig] = {}
+    _counted: dict[ReplicaRule, int] = {}
+    _names: list[str] | None = None
+    _filters: FilterTree | None = None
 
     def add(self, name: str, config: ConsumerConfig) -> None:
         """Add or replace a consumer."""
@@ -154,7 +152,7 @@ class ConsumerIndex:
     @property
     def counted(self) -> int:
         """The number of consumers that count toward `max_consumers`."""
-        return self._counted.total()
+        return sum(self._counted.values())
 
     def count_with_replicas(self, replicas: int, stream: StreamConfig) -> int:
         """Return how many of the counted consumers have this replica count."""
@@ -162,7 +160,8 @@ class ConsumerIndex:
 
     def _count(self, config: ConsumerConfig | None, change: int) -> None:
         if config is not None and _is_counted(config):
-            self._counted[ReplicaRule.of(config)] += change
+            rule = ReplicaRule.of(config)
+            self._counted[rule] = self._counted.get(rule, 0) + change
 
     def visible_names(self) -> list[str]:
         """Return the sorted names, omitting the direct consumers of mirrors and sources. Do not modify the list."""

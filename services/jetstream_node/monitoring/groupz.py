@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
+from services.shared.process.batches import for_each_batch
 from services.shared.process.node_usage import own_usage
 from services.shared.system.reports import (
     ConsumerStatus,
@@ -84,22 +86,29 @@ class GroupReporter:
             health = replace(health, meta=str(error), streams=dict.fromkeys(self._machine.by_group, str(error)))
         local_id, name_of = self._leaders.local_id, self._nodes.name_of
         members = sorted(map(name_of, {*self._machine.nodes, local_id}))
-        replica = self._replica(META, health.meta)
+        statuses = self._groups  # another report can replace them between two batches
+        sorted_names = cache(lambda nodes: sorted(map(name_of, nodes)))
+        replica = self._replica(META, statuses.get(META), health.meta, sorted_names)
         groups = [Group(configured_replicas=len(members), peers=members, replica=replica)]
-        for assignment in self._select(options):
-            problem = health.streams.get(assignment.group, "")
-            obstacle = self._context and find_move_obstacle(self._context, assignment)
-            group = Group(
-                account=assignment.account,
-                stream=assignment.config.name,
-                storage=assignment.config.storage,
-                configured_replicas=assignment.config.num_replicas,
-                peers=sorted(map(name_of, assignment.hosts)),
-                is_moving=bool(assignment.move_index),
-                move_obstacle=obstacle.description if obstacle else "",
-                replica=self._replica(assignment.group, problem) if local_id in assignment.hosts else None,
-            )
-            groups.append(group)
+
+        def add_groups(assignments: Sequence[StreamAssignment]) -> None:
+            for assignment in assignments:
+                number, problem = assignment.group, health.streams.get(assignment.group, "")
+                obstacle = self._context and find_move_obstacle(self._context, assignment)
+                is_hosted = local_id in assignment.hosts
+                group = Group(
+                    account=assignment.account,
+                    stream=assignment.config.name,
+                    storage=assignment.config.storage,
+                    configured_replicas=assignment.config.num_replicas,
+                    peers=sorted_names(assignment.hosts),
+                    is_moving=bool(assignment.move_index),
+                    move_obstacle=obstacle.description if obstacle else "",
+                    replica=self._replica(number, statuses.get(number), problem, sorted_names) if is_hosted else None,
+                )
+                groups.append(group)
+
+        await for_each_batch(self._select(options), add_groups)
         return JetStreamReport(
             name=name_of(local_id),
             reachable={
@@ -142,8 +151,10 @@ class GroupReporter:
         )
         return await self._consumers(options)
 
-    def _replica(self, group: int, problem: str) -> Replica:
-        if (status := self._groups.get(group)) is None:
+    def _replica(
+        self, group: int, status: RaftStatus | None, problem: str, sorted_names: Callable[[tuple[int, ...]], list[str]]
+    ) -> Replica:
+        if status is None:
             return Replica(problem=problem or "it is not open yet", problem_s=None if problem else 0)
         name_of = self._nodes.name_of
         return Replica(
@@ -151,7 +162,7 @@ class GroupReporter:
             problem_s=self._inspector.unhealthy_s(group),
             leader=name_of(status.leader) if status.leader else "",
             term=status.term,
-            voters=sorted(map(name_of, status.voters)),
+            voters=sorted_names(tuple(status.voters)),
             is_changing=status.is_changing,
             followers=[
                 Follower(name_of(other.node), other.current, other.lag, build_catch_up(other))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from heapq import nlargest
 from operator import attrgetter
@@ -16,10 +17,10 @@ from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.config import encode_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.jetstream_node.streams.registry import Consumer, Registry, Stream
+from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.shared.engine import queries
 from services.shared.engine.operations import Counters
-from services.shared.process.batches import PAGE_SIZE
+from services.shared.process.batches import PAGE_SIZE, for_each_batch
 from services.shared.subjects.tokens import overlap
 from services.shared.system.reports import ConsumerStatus
 from services.shared.system.stream_lists import (
@@ -65,21 +66,26 @@ class StreamLister:
         counts = await self._store.operate(Counters())
         online, local_id = sorted(node.node_id for node in self._nodes.online_nodes()), self._leaders.local_id
         rows = list[StreamRow]()
-        for group, (account, stream) in self._registry.by_group.items():
-            config, leader = stream.config, self._leaders.leader_of(group)
-            is_listed = group in counts if options.hosted else leader in (0, local_id)
-            if not is_listed or not _is_selected(account.name, stream, options):
-                continue
-            if leader and (count := counts.get(group)):
-                figures = count.messages, count.bytes, count.consumer_count, config.max_bytes
-                place = self._nodes.name_of(leader), config.num_replicas, config.storage
-                rows.append(StreamRow(account.name, config.name, *place, *figures))
-            # Only a host knows whether the stream has a leader.
-            elif (
-                next((node for node in online if node in stream.assignment.hosts), *online[:1] or [local_id])
-                == local_id
-            ):
-                rows.append(StreamRow(account.name, config.name, "", config.num_replicas, config.storage))
+
+        def add_rows(streams: Sequence[tuple[Account, Stream]]) -> None:
+            for account, stream in streams:
+                group, config, leader = stream.group, stream.config, self._leaders.leader_of(stream.group)
+                is_listed = group in counts if options.hosted else leader in (0, local_id)
+                is_deleted = group not in self._registry.by_group  # since an earlier batch
+                if is_deleted or not is_listed or not _is_selected(account.name, stream, options):
+                    continue
+                if leader and (count := counts.get(group)):
+                    figures = count.messages, count.bytes, count.consumer_count, config.max_bytes
+                    place = self._nodes.name_of(leader), config.num_replicas, config.storage
+                    rows.append(StreamRow(account.name, config.name, *place, *figures))
+                # Only a host knows whether the stream has a leader.
+                elif (
+                    next((node for node in online if node in stream.assignment.hosts), *online[:1] or [local_id])
+                    == local_id
+                ):
+                    rows.append(StreamRow(account.name, config.name, "", config.num_replicas, config.storage))
+
+        await for_each_batch(list(self._registry.by_group.values()), add_rows)
         return Streamz(first_streams(rows, options.stream_order, options.limit), len(rows))
 
     async def _describe(self, stream: Stream, options: StreamzOptions) -> Streamz:

@@ -33,10 +33,10 @@ DRAIN_S: Final = 0.5
 """How long a replica accepts the requests that were sent before it withdrew its interest."""
 
 
-class _Reader(Struct, eq=False):
+class _Reader(Struct, eq=False, gc=False):
     """A replica that may answer."""
 
-    subscriptions: set[Subscription] = set()
+    subscriptions: frozenset[Subscription] = frozenset()
     is_leader: bool = False
     is_polled: bool = False
     has_caught_up: bool = False
@@ -128,7 +128,7 @@ class DirectGetSubscriptions:
         if wanted != reader.subscriptions:
             self._store.unsubscribe(list(reader.subscriptions - wanted))
             self._store.subscribe(list(wanted - reader.subscriptions))
-            reader.subscriptions = wanted
+            reader.subscriptions = frozenset(wanted)
 
     def _awaits_catch_up(self, group: int, reader: _Reader) -> bool:
         """Return whether this node leads a mirror that is yet to answer for its origin. Followers know no lag."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
 from msgspec import Raw, Struct, field
 from msgspec.structs import replace
@@ -84,7 +84,7 @@ class StreamConsumerLimits(Struct, frozen=True, omit_defaults=True):
         )
 
 
-class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """Fields are in the order of API responses. `streams.validation` fills in the server's defaults."""
 
     name: Always[str] = ""
@@ -182,7 +182,7 @@ DESCRIPTION_BYTES_MAX: Final = 4096
 METADATA_BYTES_MAX: Final = 131_072
 
 
-class ReplicaRule(NamedTuple):
+class ReplicaRule(Struct, frozen=True, gc=False):
     """The part of a consumer's configuration that decides the count. The stream's part can change later."""
 
     configured: int

@@ -87,20 +87,18 @@ class Consumer(Struct, eq=False, gc=False):
     watch: int = 0
 
 
-class Stream:
+class Stream(Struct, eq=False, gc=False):
     """A stream's assignment and, on its leader, its consumers.
 
     `reported_bytes` is the size that a leader on another node last reported, if the account has storage limits.
+    The garbage collector does not visit streams, so no field may refer back to one.
     """
 
-    __slots__ = ("_encoded", "_encoded_from", "assignment", "consumers", "reported_bytes")
-
-    def __init__(self, assignment: StreamAssignment) -> None:
-        self.consumers: dict[str, Consumer] = {}
-        self.assignment = assignment
-        self.reported_bytes = 0
-        self._encoded = _NOT_ENCODED
-        self._encoded_from: StreamConfig | None = None
+    assignment: StreamAssignment
+    consumers: dict[str, Consumer] = {}
+    reported_bytes: int = 0
+    _encoded: Raw = _NOT_ENCODED
+    _encoded_from: StreamConfig | None = None
 
     @property
     def config(self) -> StreamConfig:

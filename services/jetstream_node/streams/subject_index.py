@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from msgspec import Struct
+
 from services.jetstream_node.schema.errors import invalid_stream
 from services.shared.subjects import overlap
 from services.shared.subjects.overlap import Overlap, Pair, TooComplexError
@@ -30,13 +32,10 @@ def find_first_pair(subjects: Sequence[str], *, covering: bool = False) -> Pair 
         raise invalid_stream(str(error)) from None
 
 
-class _Node:
-    __slots__ = ("children", "streams")
-
-    def __init__(self) -> None:
-        self.children: dict[str, _Node] = {}
-        self.streams: dict[str, None] = {}
-        """The streams that have a subject which ends here."""
+class _Node(Struct, eq=False, gc=False):
+    children: dict[str, _Node] = {}
+    streams: dict[str, None] = {}
+    """The streams that have a subject which ends here."""
 
 
 def _tokenize(subject: str) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Splits work on thousands of consumers or sources, so that it does not delay other streams and accounts."""
+"""Splits work on thousands of streams, consumers or sources, so that it does not delay other streams and accounts."""
 
 from __future__ import annotations
 

@@ -175,7 +175,7 @@ class ReadCounters(msgspec.Struct, frozen=True):
     refused: int = 0
 
 
-class Follower(msgspec.Struct, frozen=True):
+class Follower(msgspec.Struct, frozen=True, gc=False):
     """A replica as its leader sees it. `lag` is in Raft entries."""
 
     name: str
@@ -184,7 +184,7 @@ class Follower(msgspec.Struct, frozen=True):
     catch_up: CatchUp | None = None
 
 
-class Replica(msgspec.Struct, frozen=True, kw_only=True):
+class Replica(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """One node's replica of a Raft group. `problem` is empty if it is a caught-up voter with a leader."""
 
     problem: str = ""
@@ -198,7 +198,7 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True):
     """Known only on the leader."""
 
 
-class Group(msgspec.Struct, frozen=True, kw_only=True):
+class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The assignment of a stream, or of the meta group if the names are empty. `replica` is None on non-members."""
 
     account: str = ""

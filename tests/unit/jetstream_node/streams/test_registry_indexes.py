@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import random
 
@@ -75,3 +76,16 @@ def test_search_that_would_be_quadratic_returns_all_streams() -> None:
         index.add(name, [f"{name}.orders"])
     assert index.candidates(["*.other"]) == set()
     assert index.candidates(f"*.other{number}" for number in range(1000)) == names
+
+
+def test_garbage_collector_visits_few_objects_for_a_stream() -> None:
+    count, machine = 1000, MetaStateMachine()
+    registry = Registry({1: Account("A", 1, is_system=False, limits=None)})
+    gc.collect()
+    before = len(gc.get_objects())
+    for index in range(1, count + 1):
+        config = StreamConfig(name=f"S{index}", subjects=[f"orders.{index}.>"])
+        registry.apply(machine.apply(index, entries.CreateStream("A", config, "t")))
+    gc.collect()
+    # What remains are the lists of subjects and of sources, and the pair of account and stream.
+    assert round((len(gc.get_objects()) - before) / count) == 3
