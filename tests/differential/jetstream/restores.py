@@ -31,6 +31,7 @@ from msgspec.structs import replace
 from services.tools.backup import app, restore_app
 from tests.differential.jetstream.differences import Difference
 from tests.differential.jetstream.driver import Driver
+from tests.differential.jetstream.fields import HOUR
 from tests.differential.jetstream.generation import Builder
 from tests.differential.jetstream.lockstep import Pair, Patience
 from tests.differential.jetstream.operations import Api, Json, Leave, Operation, Publish, ReadAll, encode
@@ -70,7 +71,15 @@ class RestoredPair(Pair):
         info = history.steps[-1].before.get(call, {})
         is_empty_mirror = "mirror" in info.get("config", {}) and not info["state"]["messages"]
         is_skip = is_empty_mirror and field in ("first_seq", "last_seq") and difference.actual > difference.expected
-        return is_skip or super()._is_skipped(difference, history)
+        return is_skip or is_lag_of_failing_source(difference, history) or super()._is_skipped(difference, history)
+
+
+def is_lag_of_failing_source(difference: Difference, history: History) -> bool:
+    """A source that cannot store its next message learns its lag only when it tries again, which a timer decides."""
+    if not (found := re.fullmatch(r"state/([^/]+)/(?:mirror|sources/(\d+))/lag", difference.path)):
+        return False
+    info = history.steps[-1].after[found[1]]
+    return bool((info["sources"][int(found[2])] if found[2] else info["mirror"]).get("error"))
 
 
 class SeededBuilder(Builder):
@@ -172,6 +181,15 @@ def unpin(builder: Builder) -> list[Operation]:
     return [Api(f"CONSUMER.UNPIN.S1.{name}", {"group": "g"}) for name in builder.consumers]
 
 
+def delete_expiring_consumers(driver: Driver) -> list[Operation]:
+    """A consumer with the default threshold of five seconds would expire on the original first."""
+    return [
+        Api(call.replace("INFO", "DELETE", 1))
+        for call, info in driver.state.items()
+        if 0 < info.get("config", {}).get("inactive_threshold", 0) < HOUR
+    ]
+
+
 def drop_undefined(operations: Sequence[Operation], original: Driver) -> list[Operation]:
     """Leave out gets that a mirror may answer too, and expectations of a last message ID that the backup lacks."""
     has_mirror = any(info.get("config", {}).get("mirror_direct") for info in original.state.values())
@@ -238,6 +256,9 @@ def check(seed: int, original: Target, other: Target, counts: Counter) -> None:
             drawn = [*builder.draw_area(dice.choice(AREAS[:-1] if is_tight else AREAS)), Leave(), *unpin(builder)]
             run_alone(first, drawn, first_step=len(operations))
             operations += drawn
+        deletions = delete_expiring_consumers(first)
+        run_alone(first, deletions, first_step=len(operations))
+        operations += deletions
         if is_over_live:
             run_alone(second, [*operations, *builder.go_on(5), Leave()], first_step=0)
             second.delete_streams(sparing=first)
