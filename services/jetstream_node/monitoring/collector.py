@@ -16,14 +16,22 @@ from services.jetstream_node.cluster.info import (
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring import jsz, raftz
-from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
+from services.jetstream_node.monitoring.consumer_pages import for_each_consumer, split_groups
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.decoding import decode_consumer_config
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine import queries
-from services.shared.engine.operations import META, Counters, DiskWaits, GroupStatus, LocalUsage
+from services.shared.engine.operations import (
+    META,
+    Counters,
+    DiskWaits,
+    GroupStatus,
+    GroupStatuses,
+    LocalUsage,
+    RaftStatus,
+)
 from services.shared.system.jetstream_status import ApiBacklog, DiskWaitStats, JszOptions, MetaClusterInfo
 from services.shared.wire.json_text import encode_json
 
@@ -65,11 +73,10 @@ class StatsCollector:
                 if self._leaders.local_id in stream.assignment.hosts and len(stream.assignment.hosts) > 1:
                     names[stream.group] = account.name, format_stream_group_name(stream.config, stream.group)
         groups = []
-        for group, (account_name, name) in names.items():
-            with suppress(ApiError):  # deleted concurrently, or not open yet
-                view = await self._store.operate(GroupStatus(group))
-                since_ns = self._leaders.since_ns(group)
-                groups.append(raftz.Group(account=account_name, name=name, status=view, since_ns=since_ns))
+        for batch in split_groups(dict.fromkeys(names, 0)):
+            for group, status in (await self._store.operate(GroupStatuses(batch))).items():
+                (account_name, name), since_ns = names[group], self._leaders.since_ns(group)
+                groups.append(raftz.Group(account=account_name, name=name, status=status, since_ns=since_ns))
         return groups
 
     async def totals(self) -> jsz.ReplicaTotals:
@@ -92,21 +99,60 @@ class StatsCollector:
 
     async def stats(self, options: JszOptions, *, now: str) -> jsz.StreamStats:
         """Collect the state of the local streams, with details if `options` asks for streams."""
-        counts, details = await self._store.operate(Counters()), {}
+        counts = await self._store.operate(Counters())
         led = set(filter(self._leaders.is_leader, counts))
         described = led if options.stream_leader_only else counts
-        for account in list(self._accounts.values()) if options.streams else ():
-            for stream in list(account.streams.values()) if options.account in ("", account.name) else ():
-                if stream.group in described:
-                    with suppress(ApiError):  # deleted concurrently
-                        details[stream.group] = await self._describe(stream, options, now=now)
+        streams = {
+            stream.group: stream
+            for account in self._accounts.values()
+            if options.streams and options.account in ("", account.name)
+            for stream in account.streams.values()
+            if stream.group in described
+        }
+        details: dict[int, Raw] = {}
+        for batch in split_groups(
+            {group: counts[group].consumer_count if options.consumer else 0 for group in streams}
+        ):
+            details |= await self._describe({group: streams[group] for group in batch}, options, now=now)
         return jsz.StreamStats(counts=counts, details=details, led=led, meta=await self.meta())
 
-    async def _describe(self, stream: Stream, options: JszOptions, *, now: str) -> jsz.StreamDetail:
+    async def _describe(self, streams: Mapping[int, Stream], options: JszOptions, *, now: str) -> dict[int, Raw]:
+        """Return the encoded details of a batch of streams, without those that have been deleted meanwhile."""
         builder = self._info_builder
-        view = await self._store.query(stream.group, queries.InfoRequest(at_once=True))
-        cluster, origins = await builder.cluster_info(stream), await builder.origins(stream)
-        detail = jsz.StreamDetail(
+        views = await self._store.query_each(dict.fromkeys(streams, queries.InfoRequest(at_once=True)))
+        replicated = [group for group in views if streams[group].config.num_replicas > 1]
+        statuses = await self._store.operate(GroupStatuses(replicated)) if replicated else {}
+        details: dict[int, jsz.StreamDetail] = {}
+        for group, view in views.items():
+            with suppress(ApiError):
+                details[group] = await self._describe_stream(streams[group], view, statuses.get(group), options)
+
+        async def add_consumer(group: int, definition: queries.ConsumerDefinition, state: queries.ConsumerView) -> None:
+            stream, detail = streams[group], details[group]
+            # Only a stream's leader has its consumers in the registry.
+            consumer = Consumer(definition.name, decode_consumer_config(definition.config), definition.created)
+            if consumer.config.direct and not options.direct_consumer:
+                return
+            with suppress(ApiError):
+                info = await builder.consumer_info(stream, consumer, state, now=now, stream_cluster=detail.cluster)
+                encoded = Raw(encode_json(info if options.config else replace(info, config=None)))
+                (detail.direct_consumer_detail if consumer.config.direct else detail.consumer_detail).append(encoded)
+                if detail.stream_raft_group and info.cluster and not consumer.config.direct:
+                    name = info.cluster.raft_group or format_group_name(
+                        "C", stream.config, group, replicas=1, consumer=info.name
+                    )
+                    detail.consumer_raft_groups.append(jsz.ConsumerGroup(info.name, name))
+
+        if options.consumer:
+            await for_each_consumer(self._store, details, add_consumer)
+        return {group: Raw(encode_json(detail)) for group, detail in details.items()}
+
+    async def _describe_stream(
+        self, stream: Stream, view: queries.StreamView, status: RaftStatus | None, options: JszOptions
+    ) -> jsz.StreamDetail:
+        builder = self._info_builder
+        cluster, origins = await builder.cluster_info(stream, status=status), await builder.origins(stream)
+        return jsz.StreamDetail(
             name=stream.name,
             created=stream.created,
             cluster=cluster or builder.standalone_cluster,
@@ -120,24 +166,6 @@ class StatsCollector:
             if options.raft and self.context
             else "",
         )
-
-        async def add_consumer(definition: queries.ConsumerDefinition, state: queries.ConsumerView) -> None:
-            # Only a stream's leader has its consumers in the registry.
-            consumer = Consumer(definition.name, decode_consumer_config(definition.config), definition.created)
-            if consumer.config.direct and not options.direct_consumer:
-                return
-            info = await builder.consumer_info(stream, consumer, state, now=now, stream_cluster=cluster)
-            encoded = Raw(encode_json(info if options.config else replace(info, config=None)))
-            (detail.direct_consumer_detail if consumer.config.direct else detail.consumer_detail).append(encoded)
-            if detail.stream_raft_group and info.cluster and not consumer.config.direct:
-                name = info.cluster.raft_group or format_group_name(
-                    "C", stream.config, stream.group, replicas=1, consumer=info.name
-                )
-                detail.consumer_raft_groups.append(jsz.ConsumerGroup(info.name, name))
-
-        if options.consumer:
-            await for_each_consumer(self._store, stream.group, add_consumer)
-        return detail
 
     async def has_consumer(self, account_name: str, stream_name: str, name: str) -> bool:
         """Return whether this node's replica of a stream has a consumer. A node without a replica has none."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cache, partial
 
 import msgspec
@@ -16,7 +15,6 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamA
 from services.jetstream_node.monitoring.consumer_pages import for_each_consumer
 from services.jetstream_node.monitoring.findings import Inspector
 from services.jetstream_node.monitoring.health import HealthMonitor, WorkerBlockedError
-from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine import queries
 from services.shared.engine.operations import META, EncryptionStatus, GroupStatuses, RaftStatus, Status
@@ -174,11 +172,9 @@ class GroupReporter:
         assignment = self._machine.assignments.get((options.account, options.stream))
         consumers = list[ConsumerStatus]()
 
-        async def add(_: queries.ConsumerDefinition, view: queries.ConsumerView) -> None:
+        async def add(_group: int, _: queries.ConsumerDefinition, view: queries.ConsumerView) -> None:
             consumers.append(msgspec.convert(view, ConsumerStatus, from_attributes=True))
 
         if assignment is not None and self._leaders.is_leader(assignment.group):
-            with suppress(ApiError):  # deleted concurrently
-                await for_each_consumer(self._store, assignment.group, add)
-                return consumers
-        return []
+            await for_each_consumer(self._store, [assignment.group], add)
+        return consumers

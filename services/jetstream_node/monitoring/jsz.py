@@ -46,7 +46,7 @@ class ConsumerGroup(Struct, frozen=True):
 
 
 class StreamDetail(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The consumers are encoded while they are collected, so that encoding the response only has to copy them."""
+    """Streams and consumers are encoded while they are collected, so that encoding the response only has to copy them."""
 
     name: str
     created: str
@@ -75,7 +75,7 @@ class AccountDetail(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Always 0, as in nats-server."""
     ha_assets: int
     api: ApiStats
-    stream_detail: list[StreamDetail] = []
+    stream_detail: list[Raw] = []
 
 
 class Jsz(UsageStats, frozen=True, kw_only=True):
@@ -96,10 +96,10 @@ class Jsz(UsageStats, frozen=True, kw_only=True):
 
 
 class StreamStats(Struct, frozen=True, kw_only=True):
-    """The state of this node's streams, by Raft group. `details` has only those that the request asks for."""
+    """The state of this node's streams, by Raft group. `details` has the encoded `StreamDetail`s that were requested."""
 
     counts: Mapping[int, StreamCounts]
-    details: Mapping[int, StreamDetail]
+    details: Mapping[int, Raw]
     led: Collection[int]
     meta: MetaClusterInfo | None
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 import json
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import Final, TypeAlias, TypeVar, cast
 
@@ -195,6 +196,17 @@ class WorkerClient:
     async def query(self, group: int, query: Query[T]) -> T:
         """Run a read-only query on a stream."""
         return cast("T", await self._request(partial(self._worker.query, group, query)))
+
+    async def query_each(self, queries: Mapping[int, Query[T]]) -> dict[int, T]:
+        """Run queries on several streams in one round trip. Leave out the groups whose query fails."""
+        with ExitStack() as stack:
+            waiting = {}
+            for group, query in queries.items():
+                request_id = next(self._request_ids)
+                waiting[group] = stack.enter_context(self._pending.expect(request_id))
+                self._worker.query(group, query, request_id)
+            outcomes = {group: await replies.next() for group, replies in waiting.items()}
+        return {group: cast("T", outcome) for group, outcome in outcomes.items() if not isinstance(outcome, ApiError)}
 
     async def operate(self, operation: Operation[T]) -> T:
         """Run an operation on the Raft groups, files or limits of this node."""

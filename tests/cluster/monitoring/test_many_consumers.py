@@ -1,9 +1,9 @@
-"""The monitoring responses are complete for a stream whose consumers take several pages."""
+"""The monitoring responses are complete for streams and consumers that take several batches or pages."""
 
 import gzip
 import json
 
-from services.shared.process.batches import PAGE_SIZE
+from services.shared.process.batches import BATCH_SIZE, PAGE_SIZE
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
@@ -62,3 +62,35 @@ async def test_every_page_of_consumers_is_reported(tmp_path):
             assert {each["config"]["name"]: each["num_pending"] for each in consumers} == dict.fromkeys(
                 NAMES, 0
             ) | pending
+
+
+async def test_every_batch_of_streams_is_reported(tmp_path):
+    """Neighbouring streams differ in their replicas, messages and consumers, so that a mix-up within a batch shows."""
+    replicas = {f"S{number:03}": 1 if number % 8 == 0 else 3 for number in range(BATCH_SIZE + 16)}
+    expected = {}
+    async with jetstream_cluster(tmp_path, more=CONFIG) as cluster, cluster.client("n1") as js:
+        for number, (name, count) in enumerate(replicas.items()):
+            await js.create_stream(name, num_replicas=count)
+            messages, consumers = number % 5, [f"{name}-{each}" for each in range(number % 3)]
+            for _ in range(messages):
+                await js.publish(f"{name}.a")
+            for consumer in consumers:
+                await js.create_consumer(name, consumer)
+            expected[name] = [(messages, [(name, consumer, messages) for consumer in consumers])] * count
+
+        async def lists_all():
+            found = {}
+            for node, server in cluster.servers.items():
+                (account,) = (await get(server, "/jsz?consumers=true&raft=true")).json()["account_details"]
+                groups = (await get(server, "/raftz?acc=A")).json()["A"]
+                for stream in account["stream_detail"]:
+                    listed = stream.get("consumer_detail", ())
+                    consumers = [(each["stream_name"], each["name"], each["num_pending"]) for each in listed]
+                    found.setdefault(stream["name"], []).append((stream["state"]["messages"], consumers))
+                    if replicas[stream["name"]] > 1:
+                        is_leader = groups[stream["stream_raft_group"]]["state"] == "LEADER"
+                        if is_leader != (stream["cluster"].get("leader") == node):
+                            return False
+            return found == expected
+
+        await eventually(lists_all, within_s=30)
