@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec import Raw
@@ -32,6 +33,7 @@ from services.shared.engine.operations import (
     LocalUsage,
     RaftStatus,
 )
+from services.shared.process.batches import for_each_batch
 from services.shared.system.jetstream_status import ApiBacklog, DiskWaitStats, JszOptions, MetaClusterInfo
 from services.shared.wire.json_text import encode_json
 
@@ -83,11 +85,16 @@ class StatsCollector:
         """Return the totals of the enabled accounts. Streams are visited only after a change of the assignments."""
         usage = await self._store.operate(LocalUsage())
         enabled = [account for account in self._accounts.values() if account.limits is not None]
-        if (self._reservations_index, self._reservations_accounts) != (self._machine.applied, enabled):
-            self._reservations_index, self._reservations_accounts = self._machine.applied, enabled
-            streams = (stream for account in enabled for stream in account.streams.values())
-            local_id = self._leaders.local_id
-            self._reservations = jsz.sum_reservations(each for each in streams if local_id in each.assignment.hosts)
+        if (self._reservations_index, self._reservations_accounts) != (index := self._machine.applied, enabled):
+            reservations, local_id = jsz.ReplicaTotals(), self._leaders.local_id
+
+            def add_streams(streams: Sequence[Stream]) -> None:
+                for stream in streams:
+                    if local_id in stream.assignment.hosts:
+                        reservations.add_assignment(stream)
+
+            await for_each_batch([stream for account in enabled for stream in account.streams.values()], add_streams)
+            self._reservations, self._reservations_index, self._reservations_accounts = reservations, index, enabled
         used = [usage[account.number] for account in enabled if account.number in usage]
         return replace(
             self._reservations, memory=sum(each.memory for each in used), storage=sum(each.file for each in used)
@@ -100,21 +107,34 @@ class StatsCollector:
     async def stats(self, options: JszOptions, *, now: str) -> jsz.StreamStats:
         """Collect the state of the local streams, with details if `options` asks for streams."""
         counts = await self._store.operate(Counters())
-        led = set(filter(self._leaders.is_leader, counts))
-        described = led if options.stream_leader_only else counts
-        streams = {
-            stream.group: stream
-            for account in self._accounts.values()
-            if options.streams and options.account in ("", account.name)
-            for stream in account.streams.values()
-            if stream.group in described
-        }
-        details: dict[int, Raw] = {}
-        for batch in split_groups(
-            {group: counts[group].consumer_count if options.consumer else 0 for group in streams}
-        ):
-            details |= await self._describe({group: streams[group] for group in batch}, options, now=now)
-        return jsz.StreamStats(counts=counts, details=details, led=led, meta=await self.meta())
+        by_account = defaultdict[int, jsz.AccountReplicas](jsz.AccountReplicas)
+        described: dict[int, Stream] = {}
+        owners: dict[int, jsz.AccountReplicas] = {}
+        consumer_counts: dict[int, int] = {}
+
+        def add_streams(streams: Sequence[tuple[Account, Stream]]) -> None:
+            for account, stream in streams:
+                if (count := counts.get(group := stream.group)) is None:
+                    continue
+                is_led = self._leaders.is_leader(group)
+                by_account[account.number].add(stream, count, is_led=is_led)
+                if (
+                    options.streams
+                    and options.account in ("", account.name)
+                    and (is_led or not options.stream_leader_only)
+                ):
+                    described[group], owners[group] = stream, by_account[account.number]
+                    consumer_counts[group] = count.consumer_count if options.consumer else 0
+
+        accounts = self._accounts.values()
+        await for_each_batch(
+            [(account, stream) for account in accounts for stream in account.streams.values()], add_streams
+        )
+        for batch in split_groups(consumer_counts):
+            details = await self._describe({group: described[group] for group in batch}, options, now=now)
+            for group, detail in details.items():
+                owners[group].details.append(detail)
+        return jsz.StreamStats(by_account=by_account, meta=await self.meta())
 
     async def _describe(self, streams: Mapping[int, Stream], options: JszOptions, *, now: str) -> dict[int, Raw]:
         """Return the encoded details of a batch of streams, without those that have been deleted meanwhile."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from msgspec import UNSET, Raw, Struct, UnsetType
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.info import ClusterInfo, SourceInfo
@@ -30,7 +30,7 @@ DEFAULT_SYNC_INTERVAL_NS: Final = 120_000_000_000
 UNLIMITED: Final = (1 << 64) - 1
 
 
-class ReplicaTotals(Struct, frozen=True, kw_only=True):
+class ReplicaTotals(Struct, kw_only=True):
     """The bytes that this node's replicas store and reserve, and how many of them have peers."""
 
     memory: int = 0
@@ -38,6 +38,39 @@ class ReplicaTotals(Struct, frozen=True, kw_only=True):
     reserved_memory: int = 0
     reserved_storage: int = 0
     replicated: int = 0
+
+    def add_assignment(self, stream: Stream) -> None:
+        """Add what follows from a stream's assignment, which is everything but the stored bytes."""
+        config = stream.config
+        if config.storage == "memory":
+            self.reserved_memory += max(config.max_bytes, 0)
+        else:
+            self.reserved_storage += max(config.max_bytes, 0)
+        self.replicated += len(stream.assignment.hosts) > 1
+
+
+class AccountReplicas(ReplicaTotals, kw_only=True):
+    """One account's replicas on this node. `details` has the encoded `StreamDetail`s that the request asks for."""
+
+    streams: int = 0
+    consumers: int = 0
+    messages: int = 0
+    led_streams: int = 0
+    led_consumers: int = 0
+    details: list[Raw] = []
+
+    def add(self, stream: Stream, counts: StreamCounts, *, is_led: bool) -> None:
+        self.add_assignment(stream)
+        if stream.config.storage == "memory":
+            self.memory += counts.bytes
+        else:
+            self.storage += counts.bytes
+        self.streams += 1
+        self.consumers += counts.consumer_count
+        self.messages += counts.messages
+        if is_led:
+            self.led_streams += 1
+            self.led_consumers += counts.consumer_count
 
 
 class ConsumerGroup(Struct, frozen=True):
@@ -96,19 +129,10 @@ class Jsz(UsageStats, frozen=True, kw_only=True):
 
 
 class StreamStats(Struct, frozen=True, kw_only=True):
-    """The state of this node's streams, by Raft group. `details` has the encoded `StreamDetail`s that were requested."""
+    """The state of this node's replicas. `by_account` has the numbers of the accounts with at least one."""
 
-    counts: Mapping[int, StreamCounts]
-    details: Mapping[int, Raw]
-    led: Collection[int]
+    by_account: Mapping[int, AccountReplicas]
     meta: MetaClusterInfo | None
-
-    def local_streams(self, account: Account) -> list[Stream]:
-        """Return the account's streams that have a replica on this node."""
-        return [stream for stream in account.streams.values() if stream.group in self.counts]
-
-    def used_bytes(self, streams: Iterable[Stream], storage: str) -> int:
-        return sum(self.counts[stream.group].bytes for stream in streams if stream.config.storage == storage)
 
 
 def build_config(node: NodeSettings) -> NodeConfig:
@@ -158,15 +182,6 @@ def build_stats(accounts: Collection[Account], totals: ReplicaTotals, *, has_met
     )
 
 
-def sum_reservations(streams: Iterable[Stream]) -> ReplicaTotals:
-    """Return the totals that follow from the assignments of these streams, which are all but the stored bytes."""
-    reserved, replicated = {"memory": 0, "file": 0}, 0
-    for stream in streams:
-        reserved[stream.config.storage] += max(stream.config.max_bytes, 0)
-        replicated += len(stream.assignment.hosts) > 1
-    return ReplicaTotals(reserved_memory=reserved["memory"], reserved_storage=reserved["file"], replicated=replicated)
-
-
 def build_jsz(
     node: NodeSettings,
     accounts: Collection[Account],
@@ -179,11 +194,14 @@ def build_jsz(
 ) -> Jsz:
     """Build the response with the level of detail that `options` requests."""
     enabled = sorted((account for account in accounts if account.limits is not None), key=lambda item: item.name)
-    streams = [stream for account in enabled for stream in stats.local_streams(account)]
-    counts = [stats.counts[stream.group] for stream in streams]
-    led = [stats.counts[stream.group] for stream in streams if options.raft and stream.group in stats.led]
-    memory, storage = stats.used_bytes(streams, "memory"), stats.used_bytes(streams, "file")
-    totals = replace(sum_reservations(streams), memory=memory, storage=storage)
+    replicas = [stats.by_account[account.number] for account in enabled if account.number in stats.by_account]
+    totals = ReplicaTotals(
+        memory=sum(each.memory for each in replicas),
+        storage=sum(each.storage for each in replicas),
+        reserved_memory=sum(each.reserved_memory for each in replicas),
+        reserved_storage=sum(each.reserved_storage for each in replicas),
+        replicated=sum(each.replicated for each in replicas),
+    )
     page: list[Account] = []
     if options.streams or options.consumer or options.accounts or options.account:
         selected = [account for account in enabled if options.account in ("", account.name)]
@@ -194,12 +212,12 @@ def build_jsz(
         now=now,
         config=build_config(node),
         limits=build_limits(node.options),
-        streams=len(streams),
-        streams_leader=len(led) or UNSET,
-        consumers=sum(each.consumer_count for each in counts),
-        consumers_leader=sum(each.consumer_count for each in led) or UNSET,
-        messages=sum(each.messages for each in counts),
-        bytes=memory + storage,
+        streams=sum(each.streams for each in replicas),
+        streams_leader=sum(each.led_streams for each in replicas if options.raft) or UNSET,
+        consumers=sum(each.consumers for each in replicas),
+        consumers_leader=sum(each.led_consumers for each in replicas if options.raft) or UNSET,
+        messages=sum(each.messages for each in replicas),
+        bytes=totals.memory + totals.storage,
         meta_cluster=stats.meta or UNSET,
         account_details=[build_account_detail(account, stats) for account in page] or UNSET,
         total=len(enabled),
@@ -209,17 +227,17 @@ def build_jsz(
 
 def build_account_detail(account: Account, stats: StreamStats) -> AccountDetail:
     """Return one account's usage, with the details of its streams that were collected."""
-    limits, streams = account.limits, stats.local_streams(account)
+    limits, replicas = account.limits, stats.by_account.get(account.number) or AccountReplicas()
     memory, storage = (limits.max_memory_bytes, limits.max_file_bytes) if limits is not None else (0, 0)
     return AccountDetail(
         name=account.name,
         id=account.name,
-        memory=stats.used_bytes(streams, "memory"),
-        storage=stats.used_bytes(streams, "file"),
+        memory=replicas.memory,
+        storage=replicas.storage,
         reserved_memory=memory if memory >= 0 else UNLIMITED,
         reserved_storage=storage if storage >= 0 else UNLIMITED,
         accounts=0,
-        ha_assets=sum_reservations(streams).replicated,
+        ha_assets=replicas.replicated,
         api=ApiStats(total=account.requests, errors=account.errors),
-        stream_detail=[stats.details[stream.group] for stream in streams if stream.group in stats.details],
+        stream_detail=replicas.details,
     )
