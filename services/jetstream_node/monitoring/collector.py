@@ -75,7 +75,7 @@ class StatsCollector:
                 if self._leaders.local_id in stream.assignment.hosts and len(stream.assignment.hosts) > 1:
                     names[stream.group] = account.name, format_stream_group_name(stream.config, stream.group)
         groups = []
-        for batch in split_groups(dict.fromkeys(names, 0)):
+        for batch in split_groups(dict.fromkeys(names, 0)):  # no consumers are read
             for group, status in (await self._store.operate(GroupStatuses(batch))).items():
                 (account_name, name), since_ns = names[group], self._leaders.since_ns(group)
                 groups.append(raftz.Group(account=account_name, name=name, status=status, since_ns=since_ns))
@@ -144,7 +144,7 @@ class StatsCollector:
         statuses = await self._store.operate(GroupStatuses(replicated)) if replicated else {}
         details: dict[int, jsz.StreamDetail] = {}
         for group, view in views.items():
-            with suppress(ApiError):
+            with suppress(ApiError):  # deleted concurrently
                 details[group] = await self._describe_stream(streams[group], view, statuses.get(group), options)
 
         async def add_consumer(group: int, definition: queries.ConsumerDefinition, state: queries.ConsumerView) -> None:
@@ -153,7 +153,7 @@ class StatsCollector:
             consumer = Consumer(definition.name, decode_consumer_config(definition.config), definition.created)
             if consumer.config.direct and not options.direct_consumer:
                 return
-            with suppress(ApiError):
+            with suppress(ApiError):  # the stream was deleted concurrently
                 info = await builder.consumer_info(stream, consumer, state, now=now, stream_cluster=detail.cluster)
                 encoded = Raw(encode_json(info if options.config else replace(info, config=None)))
                 (detail.direct_consumer_detail if consumer.config.direct else detail.consumer_detail).append(encoded)

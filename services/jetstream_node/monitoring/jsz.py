@@ -129,7 +129,7 @@ class Jsz(UsageStats, frozen=True, kw_only=True):
 
 
 class StreamStats(Struct, frozen=True, kw_only=True):
-    """The state of this node's replicas. `by_account` has the numbers of the accounts with at least one."""
+    """The state of this node's replicas. `by_account` is keyed by account number, and omits accounts without replicas."""
 
     by_account: Mapping[int, AccountReplicas]
     meta: MetaClusterInfo | None

@@ -198,7 +198,10 @@ class WorkerClient:
         return cast("T", await self._request(partial(self._worker.query, group, query)))
 
     async def query_each(self, queries: Mapping[int, Query[T]]) -> dict[int, T]:
-        """Run queries on several streams in one round trip. Leave out the groups whose query fails."""
+        """Run a query on each of several streams, by group, in one round trip.
+
+        The result omits the groups whose query fails, such as those that have been deleted.
+        """
         with ExitStack() as stack:
             waiting = {}
             for group, query in queries.items():
