@@ -277,7 +277,7 @@ class JetStreamNode:
             return
         core.nodes.update_local(is_stopping=True)
         core.nodes.broadcast()
-        core.reconciler.stop_follower_reads()
+        await core.reconciler.stop_follower_reads()
         replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
         led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
         for group in led_groups:

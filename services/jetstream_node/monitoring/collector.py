@@ -34,7 +34,13 @@ from services.shared.engine.operations import (
     RaftStatus,
 )
 from services.shared.process.batches import for_each_batch
-from services.shared.system.jetstream_status import ApiBacklog, DiskWaitStats, JszOptions, MetaClusterInfo
+from services.shared.system.jetstream_status import (
+    ApiBacklog,
+    DiskWaitStats,
+    JszOptions,
+    MetaClusterInfo,
+    RaftzOptions,
+)
 from services.shared.wire.json_text import encode_json
 
 
@@ -64,22 +70,29 @@ class StatsCollector:
         self._reservations_accounts: list[Account] = []
         """The meta index and the enabled accounts for which `_reservations` was computed."""
 
-    async def groups(self) -> list[raftz.Group]:
-        """Return the meta group and the replicated stream groups on this node."""
-        context = self.context
-        if context is None:
-            return []
-        names = {META: (context.system_account, raftz.META_NAME)}
-        for account in self._accounts.values():
-            for stream in account.streams.values():
-                if self._leaders.local_id in stream.assignment.hosts and len(stream.assignment.hosts) > 1:
-                    names[stream.group] = account.name, format_stream_group_name(stream.config, stream.group)
-        groups = []
-        for batch in split_groups(dict.fromkeys(names, 0)):  # no consumers are read
-            for group, status in (await self._store.operate(GroupStatuses(batch))).items():
-                (account_name, name), since_ns = names[group], self._leaders.since_ns(group)
-                groups.append(raftz.Group(account=account_name, name=name, status=status, since_ns=since_ns))
-        return groups
+    async def groups(self, options: RaftzOptions) -> dict[str, dict[str, Raw]]:
+        """Return the `RAFTZ` response: one account's replicated groups on this node, by account and name."""
+        if (context := self.context) is None:
+            return {}
+        account_name, local_id = options.account or context.system_account, self._leaders.local_id
+        names = {META: raftz.META_NAME} if account_name == context.system_account else {}
+
+        def add_names(streams: Sequence[Stream]) -> None:
+            for stream in streams:
+                if local_id in (hosts := stream.assignment.hosts) and len(hosts) > 1:
+                    names[stream.group] = format_stream_group_name(stream.config, stream.group)
+
+        for account in [account for account in self._accounts.values() if account.name == account_name]:
+            await for_each_batch(list(account.streams.values()), add_names)
+        wanted = sorted((group for group, name in names.items() if options.group in ("", name)), key=names.__getitem__)
+        infos: dict[str, Raw] = {}
+        for batch in split_groups(dict.fromkeys(wanted, 0)):  # no consumers are read
+            statuses = await self._store.operate(GroupStatuses(batch))
+            for group in filter(statuses.__contains__, batch):
+                since_ns = self._leaders.since_ns(group)
+                info = raftz.describe_group(context, statuses[group], since_ns=since_ns, local_id=local_id)
+                infos[names[group]] = Raw(encode_json(info))
+        return {account_name: infos} if infos else {}
 
     async def totals(self) -> jsz.ReplicaTotals:
         """Return the totals of the enabled accounts. Streams are visited only after a change of the assignments."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.monitoring import jsz, raftz
+from services.jetstream_node.monitoring import jsz
 from services.jetstream_node.monitoring.collector import StatsCollector
 from services.jetstream_node.monitoring.health import HealthMonitor
 from services.jetstream_node.monitoring.healthz import find_faults
@@ -80,8 +80,8 @@ class MonitoringPages:
 
     async def _prepare_report(self, name: str, subject: str, body: bytes, server_id: str) -> Endpoint[Any]:
         if name == "RAFTZ":
-            groups = await self._collector.groups()
-            return Endpoint(lambda options, _: self._raftz(options, groups), RaftzOptions)
+            groups = await self._collector.groups(_peek(body, RaftzOptions))
+            return Endpoint(lambda *_: groups, RaftzOptions)
         wanted, now = _peek(body, JszOptions), rfc3339(time.time_ns())
         if name == "ACCOUNT.JSZ":
             account = subject.split(".")[_ACCOUNT_TOKEN]
@@ -90,10 +90,6 @@ class MonitoringPages:
         # Unlike in the request for one account, `consumer` implies `streams`.
         stats = await self._collector.stats(replace(wanted, streams=wanted.streams or wanted.consumer), now=now)
         return Endpoint(lambda options, _: self._jsz(options, stats, server_id=server_id, now=now), JszOptions)
-
-    def _raftz(self, options: RaftzOptions, groups: list[raftz.Group]) -> dict[str, dict[str, raftz.GroupInfo]]:
-        context = self._collector.context
-        return raftz.build_raftz(context, groups, options, local_id=self._leaders.local_id) if context else {}
 
     def _jsz(self, options: JszOptions, stats: jsz.StreamStats, *, server_id: str, now: str) -> jsz.Jsz | None:
         """Build the `JSZ` response. Return None if `leader_only` is set and this node is not the meta leader."""

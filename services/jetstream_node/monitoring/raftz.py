@@ -1,8 +1,7 @@
-"""Builds the `RAFTZ` response: the state of this node's replicated groups."""
+"""Describes a replicated group for the `RAFTZ` response."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -10,19 +9,9 @@ from msgspec import Struct
 from services.jetstream_node.cluster.info import ClusterContext
 from services.jetstream_node.cluster.roster import peer_id
 from services.shared.engine.operations import RaftStatus
-from services.shared.system.jetstream_status import RaftzOptions
 from services.shared.wire.times import format_go_duration, rfc3339
 
 META_NAME: Final = "_meta_"
-
-
-class Group(Struct, frozen=True, kw_only=True):
-    """A Raft group's public name, its local status and the time of its last leader change."""
-
-    account: str
-    name: str
-    status: RaftStatus
-    since_ns: int
 
 
 class LogInfo(Struct, frozen=True, kw_only=True):
@@ -60,24 +49,13 @@ class GroupInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     peers: dict[str, RaftPeer]
 
 
-def build_raftz(
-    context: ClusterContext, groups: Sequence[Group], options: RaftzOptions, *, local_id: int
-) -> dict[str, dict[str, GroupInfo]]:
-    """Return the groups of the requested account, by account and name. The default is the system account."""
-    account = options.account or context.system_account
-    infos = {
-        group.name: _describe_group(context, group, local_id=local_id)
-        for group in sorted(groups, key=lambda item: item.name)
-        if group.account == account and options.group in ("", group.name)
-    }
-    return {account: infos} if infos else {}
+def describe_group(context: ClusterContext, status: RaftStatus, *, since_ns: int, local_id: int) -> GroupInfo:
+    """Describe this node's replica of a group, whose leader last changed at `since_ns`."""
 
-
-def _describe_group(context: ClusterContext, group: Group, *, local_id: int) -> GroupInfo:
     def peer(node_id: int) -> str:
         return peer_id(context.name_of(node_id)) if node_id else ""
 
-    status, is_leader = group.status, group.status.leader == local_id
+    is_leader = status.leader == local_id
     return GroupInfo(
         id=peer(local_id),
         state="LEADER" if is_leader else "FOLLOWER",
@@ -86,7 +64,7 @@ def _describe_group(context: ClusterContext, group: Group, *, local_id: int) -> 
         committed=status.commit,
         applied=status.applied,
         leader=peer(status.leader),
-        leader_since=rfc3339(group.since_ns) if is_leader else "",
+        leader_since=rfc3339(since_ns) if is_leader else "",
         ever_had_leader=status.term > 0,
         term=status.term,
         voted_for=peer(status.vote),

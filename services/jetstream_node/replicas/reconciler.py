@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Collection
+from collections import OrderedDict, defaultdict
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, Protocol, assert_never
@@ -32,6 +32,7 @@ from services.shared.engine.operations import (
     RemoveStream,
 )
 from services.shared.engine.stream_events import RoleName
+from services.shared.process.batches import BATCH_SIZE, for_each_batch
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import About, Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -89,6 +90,8 @@ class Reconciler:
         self._yielded: frozenset[int] = frozenset()
         self._replicas: defaultdict[int, ReplicaState] = defaultdict(ReplicaState)
         self._reconciling: set[int] = set()
+        self._queued: OrderedDict[int, None] = OrderedDict()
+        """The groups that a later turn of the event loop schedules, because too many were due at once."""
         self._unverified: set[int] = set()
         self._signals = GroupSignals()
         self._nursery: trio.Nursery | None = None
@@ -115,8 +118,7 @@ class Reconciler:
                     self._unverified.add(group)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            for group in [*self._machine.by_group, *self._replicas]:
-                self._schedule(group)
+            self._schedule_all([*self._machine.by_group, *self._replicas])
             task_status.started()
             await trio.sleep_forever()
 
@@ -156,11 +158,16 @@ class Reconciler:
         self._replicas[group].is_readable = is_readable
         self._schedule(group)
 
-    def stop_follower_reads(self) -> None:
+    async def stop_follower_reads(self) -> None:
         """Leave direct gets to the other replicas, because this node is about to stop."""
+
+        def update(groups: Sequence[int]) -> None:
+            for group in groups:
+                if (replica := self._replicas.get(group)) is not None:
+                    self._update_direct_gets(group, replica)
+
         self._is_stopping = True
-        for group, replica in self._replicas.items():
-            self._update_direct_gets(group, replica)
+        await for_each_batch(list(self._replicas), update)
 
     async def wait_reads_answered(self) -> None:
         """Wait for the direct gets that were on their way to this node at `stop_follower_reads`."""
@@ -179,15 +186,14 @@ class Reconciler:
 
     def retry_all(self) -> None:
         """Retry streams that failed to open, since their account may exist now, and follow enabled accounts."""
-        for group, replica in list(self._replicas.items()):
+        for replica in self._replicas.values():
             replica.open_error = ""
-            self._schedule(group)
+        self._schedule_all(self._replicas)
 
     def suspend(self, is_suspended: bool) -> None:
         """Suspend or resume serving all streams."""
         self._is_suspended = is_suspended
-        for group in list(self._replicas):
-            self._schedule(group)
+        self._schedule_all(self._replicas)
 
     async def wait_transferred(self, groups: Collection[int], *, timeout_s: float) -> None:
         """Wait until this node no longer leads these groups and has reconciled them."""
@@ -199,7 +205,7 @@ class Reconciler:
 
     def is_idle(self) -> bool:
         """Return whether no stream is being reconciled."""
-        return not self._reconciling
+        return not self._reconciling and not self._queued
 
     @property
     def is_running(self) -> bool:
@@ -223,7 +229,9 @@ class Reconciler:
 
     async def wait_reconciled(self, group: int, *, timeout_s: float) -> None:
         """Wait until a stream has no pending steps."""
-        await self._signals.wait_for(group, lambda: group not in self._reconciling, timeout_s=timeout_s)
+        await self._signals.wait_for(
+            group, lambda: group not in self._reconciling and group not in self._queued, timeout_s=timeout_s
+        )
 
     async def wait_removed(self, groups: Collection[int]) -> None:
         """Wait until those of `groups` that are not assigned to this node have been removed or quarantined."""
@@ -293,6 +301,27 @@ class Reconciler:
             self._direct_gets.offer(group, self._nursery, is_leader=replica.is_serving, is_leaving=is_leaving)
         else:
             self._direct_gets.retire(group, self._nursery, is_leaving=is_leaving)
+
+    def _schedule_all(self, groups: Iterable[int]) -> None:
+        """Schedule a batch of the groups now, and the others in later turns. Before `run` there is nothing to do."""
+        if self._nursery is None:
+            return
+        has_task = bool(self._queued)
+        self._queued.update(dict.fromkeys(groups))
+        if not has_task:
+            self._schedule_batch()
+            self._nursery.start_soon(self._schedule_queued)
+
+    async def _schedule_queued(self) -> None:
+        while self._queued:
+            self._schedule_batch()
+            await trio.lowlevel.checkpoint()
+
+    def _schedule_batch(self) -> None:
+        for _ in range(min(BATCH_SIZE, len(self._queued))):
+            group = self._queued.popitem(last=False)[0]
+            self._schedule(group)
+            self._signals.notify(group)
 
     def _schedule(self, group: int) -> None:
         replica = self._replicas[group]
