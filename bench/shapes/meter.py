@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from bench.kit import process_table
 from bench.shapes.nodes import GroupKind, Nodes
-from bench.shapes.probe import Probe
+from bench.shapes.probe import Probe, Waits
 from bench.shapes.results import EXTRA_WAIT_MAX_S, Figures
 
 _REPEAT_SECONDS = 0.2
@@ -75,7 +75,7 @@ class Meter:
             is_quiet = self._wait_quiet()
         finally:
             after = self._read_usage()
-            wait_s = self._wait_served() if ended else self._probe.take().longest_s
+            waits = self._wait_served() if ended else self._probe.take()
             elapsed_s, elected = after.at - before.at, set[GroupKind]()
             # After a failure the servers may not respond, and that failure is the one to report.
             with contextlib.nullcontext() if ended else contextlib.suppress(OSError):
@@ -88,7 +88,8 @@ class Meter:
                 cpu_noise_s=self._idle_cores * elapsed_s * _IDLE_VARIATION / calls,
                 written_bytes=max(written_bytes, 0.0) / calls,
                 memory_bytes=process_table.proportional_bytes(self._pids),
-                wait_s=wait_s,
+                wait_s=waits.longest_s,
+                fsync_s=waits.fsync_s,
                 idle_wait_s=self._idle_wait_s,
                 elections=tuple(sorted(elected)),
                 long_steps=nodes.take_long_steps(),
@@ -108,12 +109,12 @@ class Meter:
                 return False
         return True
 
-    def _wait_served(self) -> float:
-        """Wait until no long wait of the other account is open, and return its longest wait since the last call."""
-        longest_s, end = 0.0, time.monotonic() + self._nodes.timeout_s
+    def _wait_served(self) -> Waits:
+        """Wait until no long wait of the other account is open, and return the longest waits since the last call."""
+        longest_s, fsync_s, end = 0.0, 0.0, time.monotonic() + self._nodes.timeout_s
         while True:
             waits = self._probe.take()
-            longest_s = max(longest_s, waits.longest_s)
+            longest_s, fsync_s = max(longest_s, waits.longest_s), max(fsync_s, waits.fsync_s)
             if waits.open_s < EXTRA_WAIT_MAX_S / 2 or time.monotonic() > end:
-                return longest_s
+                return Waits(longest_s=longest_s, open_s=waits.open_s, fsync_s=fsync_s)
             time.sleep(_QUIET_INTERVAL_S)

@@ -2,6 +2,8 @@
 
 The account publishes to several streams in turn and lists them, so that it meets the stream workers and the control
 plane of every node. A request that fails or gets no response is repeated, and the wait lasts until one succeeds.
+
+Beside that, a thread times the fsyncs of a file of its own. They show how long the disk makes any program wait.
 """
 
 from __future__ import annotations
@@ -9,10 +11,13 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import multiprocessing.connection
+import os
 import select
+import threading
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from bench.kit.api_client import API_PREFIX, ApiClient
 
@@ -20,6 +25,8 @@ USER = "other"
 _PAUSE_S = 0.002
 _REPEAT_S = 0.1
 _CONNECT_S = 1.0
+_FSYNC_PAUSE_S = 0.01
+_FSYNC_BYTES = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,12 +44,12 @@ def list_targets(ports: Sequence[int], streams: Sequence[str]) -> list[Target]:
 
 
 class Probe:
-    """The probing process. Use as a context manager."""
+    """The probing process. `scratch_file` is on the disk of the stores. Use as a context manager."""
 
-    def __init__(self, targets: Sequence[Target]) -> None:
+    def __init__(self, targets: Sequence[Target], scratch_file: Path) -> None:
         context = multiprocessing.get_context("spawn")
         self._pipe, theirs = context.Pipe()
-        self._process = context.Process(target=_run, args=(targets, theirs), daemon=True)
+        self._process = context.Process(target=_run, args=(targets, scratch_file, theirs), daemon=True)
         self._process.start()
         theirs.close()
 
@@ -63,10 +70,35 @@ class Probe:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Waits:
-    """The longest wait in a period, and the longest of those that still last at its end."""
+    """The longest wait in a period, the longest of those that still last at its end, and the longest fsync."""
 
     longest_s: float
     open_s: float
+    fsync_s: float = 0.0
+
+
+class _Fsyncs:
+    """Overwrites and fsyncs one page at intervals."""
+
+    def __init__(self, path: Path) -> None:
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT)
+        self._lock = threading.Lock()
+        self._longest_s = 0.0
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def _run(self) -> None:
+        while True:
+            begin = time.monotonic()
+            os.pwrite(self._descriptor, bytes(_FSYNC_BYTES), 0)
+            os.fdatasync(self._descriptor)
+            with self._lock:
+                self._longest_s = max(self._longest_s, time.monotonic() - begin)
+            time.sleep(_FSYNC_PAUSE_S)
+
+    def take(self) -> float:
+        with self._lock:
+            longest_s, self._longest_s = self._longest_s, 0.0
+        return longest_s
 
 
 class _Series:
@@ -124,8 +156,8 @@ class _Series:
         self._client, self._first_token = None, 0
 
 
-def _run(targets: Sequence[Target], pipe: multiprocessing.connection.Connection) -> None:
-    series = [_Series(target) for target in targets]
+def _run(targets: Sequence[Target], scratch_file: Path, pipe: multiprocessing.connection.Connection) -> None:
+    series, fsyncs = [_Series(target) for target in targets], _Fsyncs(scratch_file)
     sent, due = 0, time.monotonic()
     with contextlib.suppress(EOFError):
         while True:
@@ -140,4 +172,5 @@ def _run(targets: Sequence[Target], pipe: multiprocessing.connection.Connection)
             if pipe.fileno() in ready:
                 pipe.recv()
                 waits = [one.take() for one in series]
-                pipe.send(Waits(longest_s=max(w.longest_s for w in waits), open_s=max(w.open_s for w in waits)))
+                longest_s, open_s = max(w.longest_s for w in waits), max(w.open_s for w in waits)
+                pipe.send(Waits(longest_s=longest_s, open_s=open_s, fsync_s=fsyncs.take()))

@@ -8,7 +8,7 @@ from bench.kit.markdown import MISSING, SERVER_NAMES, format_figure, format_tabl
 from bench.shapes.results import Cell, Figures
 
 _MIB = 1 << 20
-_COLUMNS = ("times", "ms", "CPU ms", "KiB written", "memory MiB", "wait ms", "idle ms", "election")
+_COLUMNS = ("times", "ms", "CPU ms", "KiB written", "memory MiB", "wait ms", "idle ms", "fsync ms", "election")
 _NAME_WIDTH, _FIGURE_WIDTH = 36, 11
 
 
@@ -59,7 +59,7 @@ def _format_side(cells: Sequence[Cell], smallest: float, largest: float) -> list
     small, large = results.get(smallest), results.get(largest)
     growth = [f"{large.cpu_s / small.cpu_s:.1f}x" if large and small and small.cpu_s > small.cpu_noise_s else MISSING]
     if large:
-        _, _, cpu, written, memory, wait, _, election = _format_figures(large)
+        _, _, cpu, written, memory, wait, _, _, election = _format_figures(large)
     else:
         cpu, written, memory, wait, election = "failed" if largest in results else MISSING, *[MISSING] * 4
     return [cpu, *(growth if smallest < largest else ()), written, memory, wait, election]
@@ -73,6 +73,7 @@ def _format_figures(figures: Figures) -> list[str]:
         figures.memory_bytes / _MIB,
         figures.wait_s * 1e3,
         figures.idle_wait_s * 1e3,
+        figures.fsync_s * 1e3,
     )
     texts = (f"{number:.3f}" if 0 < number < 1 else format_figure(number) for number in numbers)
     return [str(figures.repetitions), *texts, "+".join(figures.elections) or "no"]

@@ -13,6 +13,7 @@ class Figures(Struct, frozen=True, kw_only=True):
     """What an operation cost. The time, the CPU and the bytes written are per repetition.
 
     `cpu_noise_s` is how far `cpu_s` may be off, because the cost of the other account's requests varies.
+    `fsync_s` is the longest fsync of another process on the same disk. It excuses no wait, but may explain one.
     `elections` names the kinds of Raft group that had one, except for those that the operation asked for.
     `long_steps` holds what the stall detector logged meanwhile.
     """
@@ -25,6 +26,7 @@ class Figures(Struct, frozen=True, kw_only=True):
     memory_bytes: int
     wait_s: float
     idle_wait_s: float
+    fsync_s: float = 0.0
     elections: tuple[str, ...] = ()
     long_steps: tuple[str, ...] = ()
     is_still_busy: bool = False

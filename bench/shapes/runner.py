@@ -61,7 +61,7 @@ def measure(launch: LaunchSpec, plan: Plan) -> Iterator[Cell]:
         run = None
         try:
             nodes = stack.enter_context(Nodes(launch, replicas=plan.replicas, timeout_s=plan.timeout_s))
-            probe = stack.enter_context(Probe(nodes.probe_targets()))
+            probe = stack.enter_context(Probe(nodes.probe_targets(), nodes.deployment.directory / "probe"))
             run = _Run(plan, nodes, Meter(nodes, probe, idle_s=plan.idle_s, settle_s=plan.settle_s))
             problem = _attempt(run.fill)
         except _FAILURES as failure:
