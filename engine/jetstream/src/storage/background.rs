@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
@@ -26,6 +27,8 @@ const LOAD_NICE: i32 = 15;
 const HOUSEKEEPING_NICE: i32 = 5;
 /// The interval at which the worker checks whether a load that it waits for has ended.
 pub(crate) const LOAD_POLL_NS: u64 = 100_000;
+/// Files are written back in pieces of this size.
+pub(super) const WRITEBACK_BYTES: u64 = 1 << 20;
 /// Further writeback requests are dropped. The checkpoint's fsync covers them.
 const WRITEBACKS_MAX: usize = 64;
 
@@ -78,13 +81,35 @@ impl<T: Send + 'static> Pending<T> {
     }
 }
 
+fn sync_file_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
+    let [offset, bytes] = [range.start, range.end - range.start].map(libc::off64_t::try_from);
+    let (offset, bytes) = (offset.map_err(io::Error::other)?, bytes.map_err(io::Error::other)?);
+    // rustix lacks this call.
+    // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
+    match unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, flags) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Starts writing a range to the disk without waiting for it. Errors are left to the later fsync.
 pub(super) fn start_writeback(file: &File, range: Range<u64>) {
-    if let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) {
-        // rustix lacks this call.
-        // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers.
-        unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
+    let _started = sync_file_range(file, range, libc::SYNC_FILE_RANGE_WRITE);
+}
+
+/// Fsyncs a new file of `bytes`, one piece after the other. A write of the WAL then waits behind one piece instead of the
+/// whole file.
+pub(super) fn sync_in_pieces(file: &File, bytes: u64) -> io::Result<()> {
+    for end in (WRITEBACK_BYTES..bytes).step_by(WRITEBACK_BYTES as usize) {
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        match sync_file_range(file, end - WRITEBACK_BYTES..end, flags) {
+            // A sandbox or a file system may refuse the call itself.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EINVAL)) => break,
+            // The fsync would not report a failed write again.
+            written => written?,
+        }
     }
+    file.sync_data()
 }
 
 impl Default for Background {

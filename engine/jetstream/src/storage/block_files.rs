@@ -14,7 +14,7 @@ use natsfleet_streams::store::{
     BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, Rewrite, StorageError,
 };
 
-use super::background::{Background, Pending};
+use super::background::{sync_in_pieces, Background, Pending, WRITEBACK_BYTES};
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::failures::Failures;
@@ -27,8 +27,6 @@ use natsfleet_driver::sys::{fill_random, lock};
 /// A smaller read than this costs the same. A larger one would often decrypt a second frame.
 const AUTHENTICATED_READ_BYTES: usize = 256;
 const PAGE_BYTES: usize = 4 << 10;
-/// A block is written back in pieces of this size.
-const WRITEBACK_BYTES: u64 = 1 << 20;
 /// Fewer bytes of new pages stay in the state file.
 const PAGE_FILE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 20 };
 const TEMP_SUFFIX: &str = ".new";
@@ -232,7 +230,7 @@ impl BlockFiles {
             content.start_anew()?;
             let written = content.write(0, bytes)?;
             content.file().set_len(written.end)?;
-            content.file().sync_data()
+            sync_in_pieces(content.file(), written.end)
         };
         let written = options.clone().truncate(true).open(&temp_path).and_then(put);
         if matches!(name, FileName::State(_)) {

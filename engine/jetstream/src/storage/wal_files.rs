@@ -245,13 +245,18 @@ impl WalDir {
             }
             // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
             content.start_anew()?;
-            if spare.is_none() || self.keys.is_enabled() {
+            // The next write, which under load runs on the WAL thread, takes the fsync of a file that has no header.
+            let is_queued = spare.is_none() && is_direct && self.output.is_some();
+            let unsynced = is_queued.then(|| File::open(source).ok()).flatten();
+            if unsynced.is_none() && (spare.is_none() || self.keys.is_enabled()) {
                 content.file().sync_all()?;
             }
-            Ok(content)
+            Ok((content, unsynced))
         };
         // A partly allocated segment is unusable.
-        let content = options.open(source).and_then(prepare).inspect_err(|_| self.failures.remove_file(source))?;
+        let (content, unsynced) =
+            options.open(source).and_then(prepare).inspect_err(|_| self.failures.remove_file(source))?;
+        self.queued.extend(unsynced.map(|file| Operation::SyncAll(Arc::new(file))));
         if let Some(spare) = &spare {
             fs::rename(spare, &path)?;
         }
