@@ -250,7 +250,9 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         reads=reads,
         claims=claims,
         transfers=transfers,
-        incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
+        incidents=IncidentReporter(
+            store, registry, nodes, info_builder, publisher.advise, log, is_unopened=reconciler.is_unopened
+        ),
         surveyor=surveyor,
         disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, transfers, log),
         usage=usage,

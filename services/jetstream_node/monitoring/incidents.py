@@ -39,7 +39,10 @@ class IncidentReporter:
         info_builder: InfoBuilder,
         advise: Callable[[int, advisories.Advisory], None],
         log: Logger,
+        *,
+        is_unopened: Callable[[int], bool],
     ) -> None:
+        self._is_unopened = is_unopened
         self._store = store
         self._registry = registry
         self._nodes = nodes
@@ -78,12 +81,20 @@ class IncidentReporter:
             unhealthy = await self._store.operate(Inspect())
             self.damaged_groups = [group for group, reason in unhealthy.items() if reason in ("damaged", "read_errors")]
             self._unhealthy = {group: self._unhealthy.get(group, 0) + 1 for group in unhealthy}
-            leaderless = [group for group, reason in unhealthy.items() if reason == "no_leader"]
+            leaderless = [
+                group for group, reason in unhealthy.items() if reason == "no_leader" and self._needs_quorum(group)
+            ]
             self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
             for group in leaderless:
                 if self._leaderless[group] == STALLED_CHECKS:
                     with suppress(ApiError):  # deleted concurrently
                         await self._report_stall(group)
+
+    def _needs_quorum(self, group: int) -> bool:
+        """Return whether the lack of a leader can mean a lost quorum. A replica that is not open has no leader either."""
+        if group not in self._registry.by_group:
+            return group == META
+        return len(self._registry.by_group[group][1].assignment.hosts) > 1 and not self._is_unopened(group)
 
     async def _report_stall(self, group: int) -> None:
         self._log.warn(f"JetStream cluster {self._name(group)} has NO quorum, stalled", self._about(group))

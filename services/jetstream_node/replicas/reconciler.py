@@ -212,6 +212,10 @@ class Reconciler:
         """Whether this node has caught up with the meta group since its start."""
         return self._nursery is not None
 
+    def is_unopened(self, group: int) -> bool:
+        """Return whether a replica waits for its turn to be opened, or has failed to open."""
+        return self.is_running and not (group in self._replicas and self._replicas[group].is_open)
+
     def unavailable_reason(self, assignment: StreamAssignment) -> str:
         """Return why a stream is not open, or is led but not served here. Return an empty string if it is healthy."""
         replica = self._replicas.get(assignment.group) or ReplicaState()
