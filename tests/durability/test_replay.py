@@ -66,3 +66,25 @@ async def test_messages_keep_their_sequences_if_the_total_of_a_counter_is_lost(f
         await js.wait_for_messages("S", len(acks))
         assert (await last_message(js, "S", "S.visits"))["seq"] == acks[-1]["seq"]
         assert (await js.state("S"))["lost"]["msgs"] == [1]
+
+
+async def test_entries_that_are_small_but_slow_to_apply_lead_to_a_checkpoint(fleet):
+    """Otherwise a start after a crash would search the stream again for every watcher that has ever existed."""
+    cluster = await start_with_checkpoint(fleet, 1)
+
+    def read_checkpoints():
+        return {path: path.stat().st_mtime_ns for path in cluster.store("n1").glob("jetstream/streams/*/state.?")}
+
+    async with cluster.client() as js:
+        await js.create_stream("KEYS")
+        for first in range(0, 50_000, 5_000):
+            await js.client.send(b"".join(b"PUB KEYS.%d 0\r\n\r\n" % key for key in range(first, first + 5_000)))
+            await js.wait_for_messages("KEYS", first + 5_000)
+        before = read_checkpoints()
+        # The entries of all rounds take 200 KB, far less than the WAL between two checkpoints.
+        for _ in range(400):
+            await js.create_consumer("KEYS", "watcher", deliver_policy="last_per_subject", filter_subject="KEYS.*")
+            await js.api("CONSUMER.DELETE.KEYS.watcher")
+            if read_checkpoints() != before:
+                break
+        assert read_checkpoints() != before

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use natsfleet_streams::store::StorageError;
+use natsfleet_streams::store::{StorageError, STEP_WORK};
 
 use super::rewrites::Rewrites;
 use crate::clock::Clock;
@@ -23,6 +23,10 @@ use crate::storage::wal::{Raft, WalSize, META};
 /// size.
 const INTERVAL_BYTES_MAX: u64 = 32 << 20;
 const COST_MULTIPLE: u64 = 4;
+/// A small entry can take long to apply, so a stream also checkpoints after this much work, which is about two seconds.
+/// That is extended to one unit for `BYTES_PER_WORK` of the checkpoint, which then costs a fraction of the replay.
+const REPLAY_WORK_MAX: u64 = 256 * STEP_WORK;
+const BYTES_PER_WORK: u64 = 2;
 /// A smaller checkpoint is worth writing for any space that it frees.
 const CHEAP_BYTES: u64 = 1 << 20;
 /// A stream waits for its checkpoint once this many intervals were logged since that started.
@@ -163,13 +167,15 @@ impl Checkpoints {
         }
         self.on_changed(group);
         let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
-        let interval = interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE);
+        let checkpoint_bytes = replica.stream().checkpoint_bytes();
+        let interval = interval.max(checkpoint_bytes * COST_MULTIPLE);
+        let has_long_replay = replica.replay_work >= REPLAY_WORK_MAX.max(checkpoint_bytes / BYTES_PER_WORK);
         if replica.stream().is_checkpointing() {
             if logged_bytes >= interval * OVERDUE_INTERVALS {
                 self.overdue.entry(group).or_insert(self.clock.elapsed_ns());
                 replicas.set_held(group, true);
             }
-        } else if logged_bytes >= interval {
+        } else if logged_bytes >= interval || has_long_replay {
             self.start(raft, replicas, group, Rounds::One);
         }
     }

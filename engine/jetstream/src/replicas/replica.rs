@@ -32,6 +32,8 @@ pub(crate) struct Replica {
     pending_commands: BTreeSet<u64>,
     /// WAL bytes since the last checkpoint.
     logged_bytes: u64,
+    /// The work of applying entries since the last checkpoint, which a replay would do again.
+    pub(crate) replay_work: u64,
     /// Why the last checkpoint failed. The failure has been logged.
     checkpoint_error: Option<StorageError>,
     /// The last write of messages failed, and the failure has been logged.
@@ -62,6 +64,7 @@ impl Replica {
             is_leader: false,
             pending_commands: BTreeSet::new(),
             logged_bytes: 0,
+            replay_work: 0,
             checkpoint_error: None,
             has_write_error: false,
             is_stopped: false,
@@ -265,7 +268,7 @@ impl Replica {
     /// Replaces the stream with one opened from a snapshot.
     pub(crate) fn install_snapshot(&mut self, stream: Stream<StreamFiles>) {
         drop_later(std::mem::replace(&mut self.stream, stream));
-        (self.entry, self.logged_bytes) = (None, 0);
+        (self.entry, self.logged_bytes, self.replay_work) = (None, 0, 0);
     }
 
     /// Counts an applied entry and returns the WAL bytes since the last checkpoint.
@@ -287,7 +290,7 @@ impl Replica {
     /// Writes a checkpoint. If the disk is full, and the checkpoint would free space or advance a secure delete, calls
     /// `release_reserve` and retries.
     pub(crate) fn checkpoint(&mut self, release_reserve: impl FnOnce()) -> CheckpointOutcome {
-        self.logged_bytes = 0;
+        (self.logged_bytes, self.replay_work) = (0, 0);
         let mut written = self.stream.checkpoint();
         let is_urgent = self.stream.garbage_bytes() > 0 || self.stream.store().is_erasing();
         if written == Err(StorageError::Full) && is_urgent && !self.has_used_reserve {
@@ -299,7 +302,7 @@ impl Replica {
 
     /// Starts a checkpoint. Returns `None` if it is being written in the background.
     pub(crate) fn start_checkpoint(&mut self) -> Option<Result<u64, StorageError>> {
-        self.logged_bytes = 0;
+        (self.logged_bytes, self.replay_work) = (0, 0);
         self.stream.start_checkpoint()
     }
 

@@ -39,6 +39,7 @@ impl Task for Apply {
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
         let _step = Activity::Apply.enter_for(self.group);
         let stream = replica.stream_mut();
+        let work_before = stream.store().work();
         let (step, mut known) = (stream.store().begin_step(self.work), stream.applied());
         let mut collect_digest = |stream: &Stream<StreamFiles>| {
             if let Some(digest) =
@@ -56,6 +57,7 @@ impl Task for Apply {
         }
         stream.continue_applying(step, effects);
         collect_digest(stream);
+        replica.replay_work += replica.stream().store().work().saturating_sub(work_before);
     }
 }
 
