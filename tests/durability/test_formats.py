@@ -15,6 +15,7 @@ from tests.durability.format_6_state import check_message_ids
 from tests.durability.format_7_state import check_full_bucket
 from tests.durability.format_8_state import check_gap, check_relaxed_stream
 from tests.durability.format_9_state import check_replacements
+from tests.durability.format_10_state import check_interest
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -52,6 +53,8 @@ async def test_store_opens(fleet, version, name):
             await check_full_bucket(js)
         if version >= 8:
             await check_relaxed_stream(js)
+        if version >= 10:
+            await check_interest(js)
         if version >= 9:
             await check_replacements(js, fleet["n1"])
         if version >= 8 and not jetstream:

@@ -16,6 +16,7 @@ from tests.durability.format_6_state import write_message_ids
 from tests.durability.format_7_state import write_full_bucket
 from tests.durability.format_8_state import write_gap, write_relaxed_stream
 from tests.durability.format_9_state import write_replacements
+from tests.durability.format_10_state import write_interest
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -68,6 +69,8 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "WAL", count)
         if version >= 5:
             await write_order(js, "WAL", count)
+        if version >= 10:
+            await write_interest(js, count)
         if version >= 9:
             await write_replacements(js, fleet["n1"], count)
         if version >= 8:

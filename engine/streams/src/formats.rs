@@ -16,12 +16,13 @@ pub enum Format {
     V7 = 7,
     V8 = 8,
     V9 = 9,
+    V10 = 10,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V9;
-    const ALL: [Self; 6] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9];
+    pub const NEWEST: Self = Self::V10;
+    const ALL: [Self; 7] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
@@ -115,6 +116,9 @@ impl Rule {
     /// No message is stored under a transformed subject that is too long for a record.
     pub const BOUNDED_TRANSFORMS: Self = Self { since: 9 };
 
+    /// When a consumer of an interest stream is changed or deleted, only the messages that it has needed are checked.
+    pub const RELEASES_BY_FILTER: Self = Self { since: 10 };
+
     /// Returns whether a deployment with this stored format follows the rule.
     #[inline]
     pub const fn holds_in(self, store_format: u8) -> bool {
@@ -196,8 +200,8 @@ mod tests {
 
     #[test]
     fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        let versions = [1, 2, 3, 4, 5, 6, 7, 8, 9].map(|version| Format::for_store(version) as u8);
-        assert_eq!(versions, [1, 2, 2, 2, 5, 5, 7, 8, 9]);
+        let versions = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10].map(|version| Format::for_store(version) as u8);
+        assert_eq!(versions, [1, 2, 2, 2, 5, 5, 7, 8, 9, 10]);
     }
 
     #[test]

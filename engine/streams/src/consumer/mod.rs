@@ -276,9 +276,11 @@ impl Consumer {
     }
 
     /// Applies a new configuration. Its effect on the position is the same on every replica.
-    pub(crate) fn update(&mut self, config: ConsumerConfig, ctx: &StreamContext<'_>) {
+    /// Returns whether the consumer may no longer need some messages, because its filter has changed or it has restarted.
+    pub(crate) fn update(&mut self, config: ConsumerConfig, ctx: &StreamContext<'_>) -> bool {
         let config = ConsumerConfig { pause_until: self.config.pause_until.clone(), ..config };
-        if config.filters() != self.config.filters() {
+        let has_new_filter = config.filters() != self.config.filters();
+        if has_new_filter {
             self.filter = build_filter(&config);
             self.position.initial_seqs.forget_counts();
             self.leader.num_pending = None;
@@ -291,14 +293,16 @@ impl Consumer {
         }
         // The API refuses such a change, after which the position would not say what is left to deliver.
         let (rule, previous_rule) = (KeyRule::of(&self.config), KeyRule::of(&previous));
-        let is_reordered = ctx.format.has(Rule::KEY_ORDER)
-            && (rule != previous_rule || (rule.is_some() && self.config.filters() != previous.filters()));
+        let is_reordered =
+            ctx.format.has(Rule::KEY_ORDER) && (rule != previous_rule || (rule.is_some() && has_new_filter));
         if is_reordered {
             self.configure_order(ctx.format);
         }
-        if is_reordered || self.config.is_durable_sourcing() {
+        let restarts = is_reordered || self.config.is_durable_sourcing();
+        if restarts {
             self.reset(self.position.ack_floor.stream);
         }
+        has_new_filter || restarts
     }
 
     /// Brings timers, the pin and pending messages in line with an updated configuration.
@@ -344,6 +348,11 @@ impl Consumer {
     /// Returns the first stream sequence that the consumer may still need.
     pub(crate) fn first_needed(&self) -> u64 {
         self.position.exhausted.first().map_or(u64::MAX, |seq| *seq).min(self.ack_floor() + 1)
+    }
+
+    /// Iterates over the messages of which the log has a delivery and no ack.
+    pub(crate) fn unacknowledged(&self) -> impl Iterator<Item = u64> + '_ {
+        self.position.unacknowledged()
     }
 
     /// Returns the stream sequence of the ack floor.
@@ -459,6 +468,7 @@ impl Consumer {
             }
         }
         self.position.settle_ordered_floor();
+        self.position.free_passed_initial_seqs();
         if !removed.is_empty() {
             self.leader.acked_ns = ctx.time_ns;
         }

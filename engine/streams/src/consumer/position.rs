@@ -141,6 +141,13 @@ impl Position {
         self.initial_seqs.iter_from(self.committed.stream + 1).next().is_some()
     }
 
+    /// Frees the `initial_seqs` once the log has passed all of them. They can take eight bytes for each subject.
+    pub(super) fn free_passed_initial_seqs(&mut self) {
+        if !self.has_initial_left() {
+            self.initial_seqs = InitialSeqs::default();
+        }
+    }
+
     /// Returns where `num_pending` starts to count the `initial_seqs`.
     pub(super) fn initial_counted_from(&self) -> u64 {
         match self.passed_over {
@@ -422,6 +429,7 @@ impl Position {
         for pair in [&mut self.delivered, &mut self.committed] {
             pair.stream = pair.stream.max(before);
         }
+        self.free_passed_initial_seqs();
         if let Some(passed_over) = &mut self.passed_over {
             passed_over.remove_before(first);
             return self.settle_ordered_floor();

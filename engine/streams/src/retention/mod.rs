@@ -19,6 +19,7 @@ use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Halt, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
 use policy::Holds;
+pub(crate) use policy::Needed;
 use removals::Removal;
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.

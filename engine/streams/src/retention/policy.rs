@@ -15,15 +15,51 @@ use std::ops::Range;
 use super::removals::{Release, Removal};
 use super::Contents;
 use crate::api::{Retention, StreamContext};
-use crate::consumer::{AckRecord, RemovedSeqs};
+use crate::consumer::{AckRecord, Consumer, RemovedSeqs};
 use crate::encoding::binary::Reader;
 use crate::formats::Rule;
-use crate::store::{BlockStorage, Step, Unfinished};
+use crate::store::{BlockStorage, Filter, Step, Unfinished};
 
 /// Up to this many consumed messages are released at once, which needs no allocation.
 const RELEASED_AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// Checking whether a consumer needs a message or a subject.
 const CHECK_WORK: u64 = 8;
+/// Listing more unacknowledged messages would take too long for one step, so the whole stream is checked instead. This
+/// number decides what is removed, and is therefore part of stored format 10.
+const LISTED_MAX: usize = 1 << 16;
+/// A release checks one match for so many subjects of the stream before it looks at the subjects.
+const SUBJECTS_PER_CHECK: u64 = 8;
+
+/// The messages that a consumer needs, noted before it is changed or deleted.
+#[derive(Debug)]
+pub(crate) struct Needed {
+    from: u64,
+    filter: Filter,
+    unacknowledged: Vec<u64>,
+}
+
+impl Needed {
+    /// All messages starting at `from`.
+    pub(crate) fn all(from: u64) -> Self {
+        Self { from, filter: match_all(), unacknowledged: Vec::new() }
+    }
+
+    pub(crate) fn by(consumer: &Consumer, ctx: &StreamContext<'_>) -> Self {
+        let (from, filter) = (consumer.first_needed(), consumer.filter());
+        if ctx.config.retention != Retention::Interest || !ctx.format.has(Rule::RELEASES_BY_FILTER) || filter.is_all() {
+            return Self::all(from);
+        }
+        let unacknowledged: Vec<u64> = consumer.unacknowledged().take(LISTED_MAX + 1).collect();
+        match unacknowledged.len() <= LISTED_MAX {
+            true => Self { from, filter: Filter::new(filter.subjects().iter().map(|one| &**one)), unacknowledged },
+            false => Self::all(from),
+        }
+    }
+}
+
+fn match_all() -> Filter {
+    Filter::new(std::iter::empty::<&[u8]>())
+}
 
 /// The number of holds on each message. The outbox of dead letters rebuilds it from a checkpoint.
 ///
@@ -94,23 +130,30 @@ impl<B: BlockStorage> Contents<B> {
         self.release(seq, ReleaseCause::Consumed, ctx);
     }
 
-    /// Queues a check of all messages starting at `from`, after consumers have changed.
-    pub(crate) fn release_from(&mut self, from: u64, ctx: &StreamContext<'_>) {
-        let totals = self.store.totals();
+    /// Queues a check of the messages that were needed before the consumers or the retention policy changed.
+    pub(crate) fn release_needed(&mut self, needed: Needed, ctx: &StreamContext<'_>) {
+        let (Needed { from, mut filter, unacknowledged }, totals) = (needed, self.store.totals());
         let seqs = from.max(totals.first_seq)..totals.last_seq + 1;
         if ctx.config.retention != Retention::Interest || seqs.is_empty() {
             return;
         }
-        // Nothing can keep a message. A purge would also drop the list of lost ones, which a release keeps.
-        let is_unused = self.consumers.len() == 0 && self.holds.is_empty() && self.store.lost().seqs.is_empty();
-        if is_unused && from <= totals.first_seq {
-            return self.remove_before(seqs.end);
+        if self.consumers.len() == 0 {
+            // Nothing can keep a message. A purge would also drop the list of lost ones, which a release keeps.
+            if self.holds.is_empty() && self.store.lost().seqs.is_empty() && from <= totals.first_seq {
+                return self.remove_before(seqs.end);
+            }
+            filter = match_all();
+        } else if !unacknowledged.is_empty() {
+            self.store.add_work(unacknowledged.len() as u64);
+            self.removals.push_back(Removal::Released(Release::Listed(unacknowledged.into_iter())));
         }
-        let release = match (self.store.subjects_len() as u64) < (seqs.end - seqs.start).min(totals.messages) / 2 {
-            true => Release::Subjects { from: seqs.start, next_id: 0, seqs: 0..0 },
-            false => Release::Range(seqs),
+        let subjects = self.store.subjects_len() as u64;
+        let checks_left = match subjects < (seqs.end - seqs.start).min(totals.messages) / 2 {
+            true if filter.is_all() => 0,
+            true => subjects / SUBJECTS_PER_CHECK,
+            false => u64::MAX,
         };
-        self.removals.push_back(Removal::Released(release));
+        self.removals.push_back(Removal::Released(Release::Matches { filter: Box::new(filter), seqs, checks_left }));
     }
 
     pub(super) fn continue_release(
@@ -127,34 +170,45 @@ impl<B: BlockStorage> Contents<B> {
                     let Some(seq) = seqs.next() else { return Ok(()) };
                     self.release(seq, ReleaseCause::Consumed, ctx);
                 }
-                Release::Subjects { from, next_id, seqs } => {
+                Release::Listed(seqs) => {
+                    let Some(&seq) = seqs.as_slice().first() else { return Ok(()) };
+                    self.store.await_index_of(seq, step)?;
+                    self.release(seq, ReleaseCause::ConsumersChanged, ctx);
+                    seqs.next();
+                }
+                Release::Subjects { filter, from, next_id, seqs } => {
                     let Some(subject) = self.store.subjects_from(*next_id).next() else {
-                        *release = Release::Range(seqs.clone());
+                        let filter = std::mem::replace(filter, Box::new(match_all()));
+                        *release = Release::Matches { filter, seqs: seqs.clone(), checks_left: u64::MAX };
                         continue;
                     };
                     *next_id += 1;
                     let start = subject.from.max(*from);
-                    if subject.count > 0 && start <= subject.last {
+                    if subject.count > 0 && start <= subject.last && filter.matches(subject.name()) {
                         let end =
                             self.consumers.all_needed_from(subject.name(), start, &self.store).min(subject.last + 1);
                         *seqs = cover(seqs.clone(), start..end);
                     }
                 }
-                Release::Range(seqs) => {
-                    let Some(seq) = self.store.next_from(seqs.start).filter(|&seq| seq < seqs.end) else {
-                        return Ok(());
-                    };
+                Release::Matches { seqs, .. } if seqs.is_empty() => return Ok(()),
+                Release::Matches { filter, seqs, checks_left: 0 } => {
+                    let filter = std::mem::replace(filter, Box::new(match_all()));
+                    *release = Release::Subjects { filter, from: seqs.start, next_id: 0, seqs: 0..0 };
+                }
+                Release::Matches { filter, seqs, checks_left } => {
+                    let next = self.store.next_in_steps(filter, seqs.start, step)?;
+                    let Some(seq) = next.filter(|&seq| seq < seqs.end) else { return Ok(()) };
                     self.store.await_index_of(seq, step)?;
                     self.release(seq, ReleaseCause::ConsumersChanged, ctx);
-                    seqs.start = seq + 1;
+                    (seqs.start, *checks_left) = (seq + 1, *checks_left - 1);
                 }
             }
         }
     }
 
     /// Rechecks the messages that a deleted consumer needed. Deleting an interest stream's last one counts as a purge.
-    pub(crate) fn on_consumer_deleted(&mut self, first_needed: u64, ctx: &StreamContext<'_>) {
-        self.release_from(first_needed, ctx);
+    pub(crate) fn on_consumer_deleted(&mut self, consumer: &Consumer, ctx: &StreamContext<'_>) {
+        self.release_needed(Needed::by(consumer, ctx), ctx);
         self.was_purged |= ctx.config.retention == Retention::Interest && self.consumers.len() == 0;
     }
 

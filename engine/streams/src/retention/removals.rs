@@ -35,13 +35,21 @@ pub(super) enum Removal {
 #[derive(Debug)]
 pub(super) enum Release {
     Consumed(Box<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>),
-    /// The subjects from `next_id` on may extend `seqs`, the range in which a message may have lost its last consumer.
+    /// The deliveries that a consumer had not acknowledged, which its filter may no longer match.
+    Listed(std::vec::IntoIter<u64>),
+    /// The subjects from `next_id` on may extend `seqs`, the range in which a match may have lost its last consumer.
     Subjects {
+        filter: Box<Filter>,
         from: u64,
         next_id: SubjectId,
         seqs: Range<u64>,
     },
-    Range(Range<u64>),
+    /// The matches among `seqs`. After `checks_left` of them, a look at every subject is the cheaper way to go on.
+    Matches {
+        filter: Box<Filter>,
+        seqs: Range<u64>,
+        checks_left: u64,
+    },
 }
 
 /// A purge by subject. It counts the matches first, because it may have to keep the newest.

@@ -145,7 +145,8 @@ impl<B: BlockStorage> Store<B> {
     /// Estimates the bytes that two checkpoints would free, or allow to be compressed.
     pub fn reclaimable_bytes(&self) -> u64 {
         let waiting = self.uncompressed().filter(|segment| self.awaits_checkpoint(segment));
-        self.garbage_bytes() + waiting.map(|segment| u64::from(segment.end)).sum::<u64>()
+        let dropped_pages: u64 = self.page_files.iter().map(|files| files.reclaimable_bytes()).sum();
+        self.garbage_bytes() + dropped_pages + waiting.map(|segment| u64::from(segment.end)).sum::<u64>()
     }
 
     pub(super) fn plan_compression(&self) -> Option<Task> {

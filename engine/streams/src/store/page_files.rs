@@ -38,6 +38,17 @@ pub(super) struct WrittenFile {
     pages: Vec<WrittenPage>,
 }
 
+impl WrittenFile {
+    fn bytes_of(&self, is_counted: impl Fn(&WrittenPage) -> bool) -> usize {
+        self.pages.iter().filter(|one| is_counted(one)).map(|one| one.length).sum()
+    }
+
+    /// Returns whether `bytes` are more than half of its pages.
+    fn is_mostly(&self, bytes: usize) -> bool {
+        bytes * 2 > self.bytes_of(|_| true)
+    }
+}
+
 /// The page files of one state file.
 #[derive(Debug, Default)]
 pub(super) struct PageFiles {
@@ -105,13 +116,18 @@ impl PageFiles {
         }
         let live: BTreeSet<_> = image.iter().map(|piece| Arc::as_ptr(&piece.bytes)).collect();
         self.retire(|written| {
-            let dead = written.pages.iter().filter(|one| !live.contains(&one.page.as_ptr()));
-            let dead_bytes: usize = dead.map(|one| one.length).sum();
+            let dead_bytes = written.bytes_of(|one| !live.contains(&one.page.as_ptr()));
             match reuse {
-                Reuse::HalfLive => dead_bytes * 2 > written.pages.iter().map(|one| one.length).sum(),
+                Reuse::HalfLive => written.is_mostly(dead_bytes),
                 Reuse::FullyLive => dead_bytes > 0,
             }
         });
+    }
+
+    /// Returns the bytes of dropped pages in the files that the next checkpoint would retire for that reason.
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        let dropped = self.usable.iter().map(|written| (written, written.bytes_of(|one| one.page.strong_count() == 0)));
+        dropped.filter(|(written, bytes)| written.is_mostly(*bytes)).map(|(_, bytes)| bytes as u64).sum()
     }
 
     /// Returns the position of each written page's file, and its offset in that file, by the page's address.

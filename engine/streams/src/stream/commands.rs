@@ -12,7 +12,7 @@ use crate::api::{
     require, ApiError, Command, CommandReply, Effects, LoadResult, PurgeResult, Storage, StreamConfig, StreamContext,
 };
 use crate::backup::{iter_messages, propose_entries};
-use crate::retention::{Contents, Loading};
+use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
 use crate::store::{BlockStorage, Step, Unfinished};
 
@@ -210,7 +210,7 @@ impl<B: BlockStorage> Stream<B> {
             self.late_ttls.start(self.env.config(), &self.contents, super::late_ttls::AFTER_UPDATE_NS);
         }
         if previous.retention != self.env.config().retention {
-            self.contents.release_from(0, &self.env.context(out));
+            self.contents.release_needed(Needed::all(0), &self.env.context(out));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::api::{ApiError, CommandReply, ConsumerView, Effects, PauseResult, Str
 use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, InitialSearch};
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Rule;
-use crate::retention::Contents;
+use crate::retention::{Contents, Needed};
 use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
@@ -58,15 +58,16 @@ impl CreateConsumer {
     ) -> Result<CommandReply, ApiError> {
         let Self { name, config, created, initial_seqs, start } = self;
         let early = contents.consumers_mut().take_early();
-        let existing = contents
-            .consumers_mut()
-            .by_name(name.as_bytes())
-            .map(|consumer| (consumer.number, consumer.first_needed()));
+        let existing = contents.consumers().find(&name).map(|consumer| (consumer.number, Needed::by(consumer, ctx)));
         let number = match existing {
-            Some((number, first)) => {
-                let last_seq = contents.store().totals().last_seq;
-                contents.consumers_mut().update(number, last_seq, |consumer| consumer.update(*config, ctx));
-                contents.release_from(first, ctx);
+            Some((number, needed)) => {
+                let (last_seq, mut may_need_less) = (contents.store().totals().last_seq, false);
+                contents
+                    .consumers_mut()
+                    .update(number, last_seq, |consumer| may_need_less = consumer.update(*config, ctx));
+                if may_need_less || !ctx.format.has(Rule::RELEASES_BY_FILTER) {
+                    contents.release_needed(needed, ctx);
+                }
                 number
             }
             None => {
@@ -101,7 +102,7 @@ impl DeleteConsumer {
     ) -> Result<CommandReply, ApiError> {
         let mut consumer = contents.consumers_mut().remove(&self.name).ok_or_else(consumer_not_found)?;
         consumer.cancel_requests("409 Consumer Deleted", ctx.setup.account, ctx.out);
-        contents.on_consumer_deleted(consumer.first_needed(), ctx);
+        contents.on_consumer_deleted(&consumer, ctx);
         Ok(CommandReply::Done(()))
     }
 }
@@ -136,7 +137,7 @@ impl Reset {
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
-        let (number, floor, first) = (consumer.number, consumer.ack_floor(), consumer.first_needed());
+        let (number, floor, needed) = (consumer.number, consumer.ack_floor(), Needed::by(consumer, ctx));
         if self.seq > 0 {
             let reject = |reason: &str| Err(ApiError::new(ErrorCode::ResetInvalid, format!("invalid reset: {reason}")));
             use crate::consumer::DeliverPolicy::{All, ByStartSequence, ByStartTime};
@@ -158,7 +159,7 @@ impl Reset {
         let before = if self.seq > 0 { self.seq - 1 } else { floor };
         let last_seq = contents.store().totals().last_seq;
         contents.consumers_mut().update(number, last_seq, |consumer| consumer.reset(before));
-        contents.release_from(first, ctx);
+        contents.release_needed(needed, ctx);
         let mut view = view(number, contents, ctx)?;
         view.reset_seq = before + 1;
         Ok(CommandReply::Reset(view))
@@ -184,7 +185,7 @@ impl SetState {
         }
         if self.state.is_complete() {
             // The earlier parts have released nothing.
-            contents.release_from(if self.state.part.is_some() { 0 } else { first }, ctx);
+            contents.release_needed(Needed::all(if self.state.part.is_some() { 0 } else { first }), ctx);
         }
         Ok(CommandReply::Done(()))
     }

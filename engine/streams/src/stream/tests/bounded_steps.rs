@@ -5,6 +5,7 @@ use serde_json::{json, Value};
 use super::{config, setup, Harness, SECOND};
 use crate::api::{Command, Query, QueryReply};
 use crate::entry::{push_record, EntryBuilder, InboundMessage, RecordKind};
+use crate::formats::Format;
 use crate::store::{import, Filter, MemoryBlocks};
 use crate::stream::{Effects, InboundKind, Stream};
 
@@ -144,6 +145,54 @@ fn interest_stream_releases_a_backlog_in_steps_and_ignores_an_idle_consumer() {
     let entry = harness.entry_for(json!({"delete_consumer": {"name": "away"}}));
     assert!(harness.commit_in_steps(entry, extra) > 10);
     assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
+fn change_of_an_interest_consumer_costs_what_its_filter_matches() {
+    let extra = json!({"retention": "interest"});
+    let update = |filter: &str| {
+        let config = json!({"ack_policy": "explicit", "ack_wait": SECOND, "filter_subject": filter});
+        json!({"create_consumer": {"name": "c", "config": config}})
+    };
+    // The first stream has one message for each subject, and the second has three.
+    for members in [20, 7] {
+        for (command, removed) in [
+            (json!({"delete_consumer": {"name": "c"}}), 20),
+            (json!({"reset": {"name": "c", "seq": MESSAGES + 1}}), 20),
+            (update("a.none.*"), 20),
+            (update("a.7.*"), 0),
+        ] {
+            for (format, is_cheap) in [(Format::V9, false), (Format::V10, true)] {
+                let mut harness = Harness::new(extra.clone());
+                for group in 0..300 {
+                    let name = if group == 7 { "c".into() } else { format!("other{group}") };
+                    let config = json!({"ack_policy": "explicit", "filter_subject": format!("a.{group}.*")});
+                    let entry = harness.entry_for(json!({"create_consumer": {"name": name, "config": config}}));
+                    harness.commit(entry.with_format(format));
+                }
+                let subjects = (0..MESSAGES).map(|number| format!("a.{}.{}", number % 300, number / 300 % members));
+                harness.commit(publishes(harness.now_ns, subjects, "").with_format(format));
+                harness.out.responses.clear();
+                let entry = harness.entry_for(command.clone());
+                let steps = harness.commit_in_steps(entry.with_format(format), extra.clone());
+                assert_eq!(harness.stream.messages(), MESSAGES - removed, "{command}");
+                assert!(if is_cheap { steps <= 2 } else { steps >= 9 }, "{command} took {steps} in {format:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn deleted_interest_consumer_releases_what_it_was_sent_under_an_earlier_filter() {
+    let mut harness = Harness::new(json!({"retention": "interest"}));
+    harness.add_consumer("c", "a.0.*", "explicit");
+    harness.add_consumer("other", "a.1.*", "explicit");
+    harness.fill_groups(2, 3, "");
+    assert_eq!(harness.fetch(r#"{"batch":5}"#).len(), 5);
+    harness.add_consumer("c", "a.1.*", "explicit");
+    assert_eq!(harness.stream.messages(), MESSAGES / 2 + 5);
+    harness.command(json!({"delete_consumer": {"name": "c"}})).unwrap();
+    assert_eq!(harness.seqs(), (2..=MESSAGES).step_by(2).collect::<Vec<_>>());
 }
 
 #[test]

@@ -31,3 +31,27 @@ fn checkpoints_write_only_the_new_message_ids() {
         assert_eq!(publish_id(&mut harness, id), format!(r#"{{"stream":"S","seq":{},"duplicate": true}}"#, id + 1));
     }
 }
+
+#[test]
+fn pages_of_a_watchers_initial_messages_are_reclaimed_once_it_has_passed_them() {
+    let ends: [fn(&mut Harness); 3] = [
+        |harness| assert_eq!(harness.fetch(r#"{"batch":6000}"#).len(), 6000),
+        |harness| _ = harness.command(json!({"delete_consumer": {"name": "c"}})).unwrap(),
+        |harness| _ = harness.command(json!({"purge": {}})).unwrap(),
+    ];
+    for end in ends {
+        let mut harness = Harness::new(json!({}));
+        harness.fill_groups(3, 2000, "");
+        (0..2).for_each(|_| _ = harness.stream.checkpoint().unwrap());
+        let config = json!({"ack_policy": "none", "deliver_policy": "last_per_subject", "max_waiting": 1});
+        harness.command(json!({"create_consumer": {"name": "c", "config": config}})).unwrap();
+        (0..2).for_each(|_| _ = harness.stream.checkpoint().unwrap());
+        assert_eq!(harness.stream.store().reclaimable_bytes(), 0);
+        end(&mut harness);
+        harness.advance(SECOND);
+        let dropped = harness.stream.store().reclaimable_bytes() - harness.stream.garbage_bytes();
+        assert!(dropped >= 2 * 8 * 6000, "{dropped}");
+        (0..3).for_each(|_| _ = harness.stream.checkpoint().unwrap());
+        assert_eq!(harness.stream.store().reclaimable_bytes(), 0);
+    }
+}

@@ -120,7 +120,12 @@ impl Run {
         let consumers = self.consumers.clone();
         consumers.iter().for_each(|(name, consumer)| self.upsert_consumer(name, consumer.clone()));
         for (name, consumer) in consumers {
-            self.reset(&name, consumer.unacked.keys().next().map_or(consumer.delivered_to + 1, |seq| *seq));
+            let delivered_to = consumer.unacked.keys().next().map_or(consumer.delivered_to, |seq| seq - 1);
+            let position = json!({"consumer_seq": 0, "stream_seq": delivered_to});
+            let state = json!({"delivered": position, "ack_floor": position});
+            self.harness.command(json!({"set_state": {"name": name, "state": state}})).unwrap();
+            self.scanned_to.remove(&name);
+            self.consumers.insert(name, ModelConsumer { delivered_to, unacked: BTreeMap::new(), ..consumer });
         }
     }
 
