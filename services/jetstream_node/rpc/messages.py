@@ -31,7 +31,7 @@ class Rpc(Struct, Generic[T], frozen=True, omit_defaults=True):
 
     is_retryable: ClassVar[bool] = True
     needs_serving: ClassVar[bool] = True
-    """False for the calls of a restore, which precede serving clients."""
+    """False for the calls of a restore, which precede serving clients, and for those that concern only the Raft group."""
 
     @classmethod
     def result_type(cls) -> type[T]:
@@ -104,6 +104,8 @@ class GetUsage(Rpc[Usage], frozen=True, tag="usage"):
 
 class GetTerm(Rpc[Term], frozen=True, tag="term"):
     """Get the leader's Raft term, once a quorum has confirmed it."""
+
+    needs_serving = False
 
 
 class GetConsumers(Rpc[ConsumerConfigs], frozen=True, tag="consumers"):

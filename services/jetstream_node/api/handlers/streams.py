@@ -191,7 +191,7 @@ class StreamHandlers:
             stream = request.stream()
             move = await self._mover.plan_update(stream, config)
             await self._assigner.update(account, stream, config, now=request.now, move=move)
-        return await self._assigner.fetch_changed_info(stream, now=request.now)
+        return await self._assigner.fetch_updated_info(stream, now=request.now)
 
     async def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
         account = request.account
