@@ -6,7 +6,7 @@ has. A request that arrives during an election waits for the new leader. A malfo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -45,6 +45,10 @@ GATHER_TIMEOUT_S: Final = 4.0
 GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
 """A transfer leaves a group without a leader for a few milliseconds."""
 REMOVAL_TIMEOUT_S: Final = 1.0
+BUSY_TIMEOUT_S: Final = 120.0
+"""How long a request waits for a leader that removes millions of messages."""
+CONFIRM_TIMEOUT_S: Final = 0.5
+"""Without a leader, the error must still reach a client that waits for five seconds."""
 
 T = TypeVar("T")
 
@@ -94,6 +98,23 @@ class PeerRpc:
         except ApiError:
             return False
         return True
+
+    async def repeat_while_led(self, group: int, request: Callable[[], Awaitable[T]]) -> T | None:
+        """Repeat a request that times out although the group has a leader. Return None after `BUSY_TIMEOUT_S`."""
+        deadline = trio.current_time() + BUSY_TIMEOUT_S
+        while (begin := trio.current_time()) < deadline:
+            try:
+                return await request()
+            except ApiError as error:
+                has_timed_out = error.err_code == ErrorCode.UNAVAILABLE and trio.current_time() >= begin + RETRY_S
+                if not has_timed_out or not await self._confirms_leader(group):
+                    raise
+        return None
+
+    async def _confirms_leader(self, group: int) -> bool:
+        with trio.move_on_after(CONFIRM_TIMEOUT_S):
+            return await self.has_leader(group)
+        return False
 
     async def _call_once(self, group: int, call: Rpc[T], data: bytes, *, is_local: bool) -> T:
         if is_local:

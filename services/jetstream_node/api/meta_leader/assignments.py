@@ -6,9 +6,9 @@ Callers validate requests first. Each node's `Reconciler` then acts on the commi
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
-import trio
 from msgspec import Struct
 
 from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
@@ -17,7 +17,7 @@ from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format, require_format
 from services.jetstream_node.rpc import messages
-from services.jetstream_node.rpc.peer_rpc import RETRY_S, PeerRpc
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
@@ -30,11 +30,6 @@ from services.jetstream_node.streams.sources import list_sources
 from services.shared.engine.operations import META
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
-
-UPDATE_TIMEOUT_S: Final = 120.0
-"""How long the response to an update waits for a leader that removes millions of messages."""
-_CONFIRM_TIMEOUT_S: Final = 0.5
-"""Without a leader, the error must still reach a client that waits for five seconds."""
 
 
 class Move(Struct, frozen=True):
@@ -215,20 +210,12 @@ class StreamAssigner:
 
     async def fetch_updated_info(self, stream: Stream, *, now: str) -> StreamInfo:
         """Like `fetch_changed_info`, but wait on while the stream's leader is applying the update."""
-        deadline = trio.current_time() + UPDATE_TIMEOUT_S
-        while (begin := trio.current_time()) < deadline:
-            try:
-                return await self.fetch_changed_info(stream, now=now)
-            except ApiError as error:
-                has_timed_out = error.err_code == ErrorCode.UNAVAILABLE and trio.current_time() >= begin + RETRY_S
-                if not has_timed_out or stream.assignment.restorer or not await self._confirms_leader(stream):
-                    raise
-        raise unavailable("the change is recorded, and the stream's leader is still applying it")
-
-    async def _confirms_leader(self, stream: Stream) -> bool:
-        with trio.move_on_after(_CONFIRM_TIMEOUT_S):
-            return await self._rpc.has_leader(stream.group)
-        return False
+        fetch = partial(self.fetch_changed_info, stream, now=now)
+        # The leader of a stream that is being restored does not answer until the restore ends.
+        info = await (fetch() if stream.assignment.restorer else self._rpc.repeat_while_led(stream.group, fetch))
+        if info is None:
+            raise unavailable("the change is recorded, and the stream's leader is still applying it")
+        return info
 
     async def abort_stale_restores(self, incarnation: int) -> None:
         """Delete streams that another incarnation was restoring when it exited or lost meta leadership."""
