@@ -24,8 +24,9 @@ use crate::storage::wal::{Raft, WalSize, META};
 const INTERVAL_BYTES_MAX: u64 = 32 << 20;
 const COST_MULTIPLE: u64 = 4;
 /// A small entry can take long to apply, so a stream also checkpoints after this much work, which is about two seconds.
-/// That is extended to one unit for `BYTES_PER_WORK` of the checkpoint, which then costs a fraction of the replay.
 const REPLAY_WORK_MAX: u64 = 256 * STEP_WORK;
+/// A large checkpoint raises that limit to one unit of work for this many of its bytes, so that it costs less than the
+/// replay that it saves.
 const BYTES_PER_WORK: u64 = 2;
 /// A smaller checkpoint is worth writing for any space that it frees.
 const CHEAP_BYTES: u64 = 1 << 20;

@@ -245,7 +245,8 @@ impl WalDir {
             }
             // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
             content.start_anew()?;
-            // The next write, which under load runs on the WAL thread, takes the fsync of a file that has no header.
+            // A new plaintext file holds nothing yet, so its fsync goes with the next write, which under load runs on
+            // the WAL thread.
             let is_queued = spare.is_none() && is_direct && self.output.is_some();
             let unsynced = is_queued.then(|| File::open(source).ok()).flatten();
             if unsynced.is_none() && (spare.is_none() || self.keys.is_enabled()) {

@@ -44,6 +44,7 @@ impl Needed {
         Self { from, filter: match_all(), unacknowledged: Vec::new() }
     }
 
+    /// What `consumer` needs now. Before format 10, that counts as every message from its first needed one on.
     pub(crate) fn by(consumer: &Consumer, ctx: &StreamContext<'_>) -> Self {
         let (from, filter) = (consumer.first_needed(), consumer.filter());
         if ctx.config.retention != Retention::Interest || !ctx.format.has(Rule::RELEASES_BY_FILTER) || filter.is_all() {

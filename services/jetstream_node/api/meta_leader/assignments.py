@@ -209,7 +209,7 @@ class StreamAssigner:
             raise
 
     async def fetch_updated_info(self, stream: Stream, *, now: str) -> StreamInfo:
-        """Like `fetch_changed_info`, but wait on while the stream's leader is applying the update."""
+        """Like `fetch_changed_info`, but keep waiting while the stream's leader is applying the update."""
         fetch = partial(self.fetch_changed_info, stream, now=now)
         # The leader of a stream that is being restored does not answer until the restore ends.
         info = await (fetch() if stream.assignment.restorer else self._rpc.repeat_while_led(stream.group, fetch))
