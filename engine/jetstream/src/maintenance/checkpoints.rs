@@ -57,10 +57,16 @@ fn cost_bytes(replica: &Replica) -> u64 {
     replica.stream().checkpoint_bytes().saturating_sub(CHEAP_BYTES)
 }
 
+fn can_start(replica: &Replica) -> bool {
+    replica.needs_checkpoint() && !replica.stream().is_checkpointing()
+}
+
 /// Pending checkpoint and space reclamation work.
 pub(crate) struct Checkpoints {
     /// Groups that must checkpoint to release their WAL entries.
     queued: BTreeSet<u32>,
+    /// Groups whose checkpoint starts once their directory has been created.
+    preparing: BTreeMap<u32, Rounds>,
     /// Groups whose checkpoint is being written.
     running: BTreeMap<u32, Rounds>,
     /// Streams that wait for their checkpoint, and since when.
@@ -92,6 +98,7 @@ impl Checkpoints {
         let is_marked = marker.exists();
         Self {
             queued: BTreeSet::new(),
+            preparing: BTreeMap::new(),
             running: BTreeMap::new(),
             overdue: BTreeMap::new(),
             failed: BTreeSet::new(),
@@ -131,12 +138,16 @@ impl Checkpoints {
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        if !self.queued.is_empty() && self.running.len() < RUNNING_MAX {
+        if !self.queued.is_empty() && self.count_started() < RUNNING_MAX {
             return Some(0);
         }
         let poll_ns =
-            (!self.running.is_empty() || self.rewrites.is_running()).then(|| self.clock.elapsed_ns() + POLL_NS);
+            (self.count_started() > 0 || self.rewrites.is_running()).then(|| self.clock.elapsed_ns() + POLL_NS);
         poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).chain(self.rewrites.due_ns()).min()
+    }
+
+    fn count_started(&self) -> usize {
+        self.preparing.len() + self.running.len()
     }
 
     pub(super) fn on_wal_resized(&mut self, wal_size: WalSize) {
@@ -187,8 +198,16 @@ impl Checkpoints {
     }
 
     fn start(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
-        let can_start = |replica: &&mut Replica| replica.needs_checkpoint() && !replica.stream().is_checkpointing();
-        let Some(replica) = replicas.get_mut(group).filter(can_start) else { return };
+        let Some(replica) = replicas.get_mut(group).filter(|replica| can_start(replica)) else { return };
+        match replica.stream_mut().prepare_writes() {
+            true => self.start_now(raft, replicas, group, rounds),
+            false => _ = self.preparing.entry(group).or_insert(rounds),
+        }
+    }
+
+    /// Like `start`, but waits for the stream's directory.
+    fn start_now(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
+        let Some(replica) = replicas.get_mut(group).filter(|replica| can_start(replica)) else { return };
         match replica.start_checkpoint() {
             Some(written) => self.on_written(raft, replicas, group, rounds, written),
             None => _ = self.running.insert(group, rounds),
@@ -260,8 +279,15 @@ impl Checkpoints {
         }
     }
 
-    /// Handles the background checkpoints and rewrites that have ended. With `wait`, that is all that were running.
+    /// Handles the background checkpoints and rewrites that have ended. With `wait`, that is all that were running. Starts
+    /// the checkpoints whose directory has been created.
     pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
+        for (group, rounds) in std::mem::take(&mut self.preparing) {
+            match wait {
+                true => self.start_now(raft, replicas, group, rounds),
+                false => self.start(raft, replicas, group, rounds),
+            }
+        }
         for group in self.running.keys().copied().collect::<Vec<_>>() {
             let is_hung =
                 self.overdue.get(&group).is_some_and(|since_ns| self.clock.elapsed_ns() > since_ns + OVERDUE_NS_MAX);
@@ -297,7 +323,7 @@ impl Checkpoints {
             replica.stream().store().reclaimable_bytes() > if self.is_disk_full { 0 } else { cost_bytes(replica) }
         };
         self.queued.extend(settled.into_iter().filter(|&group| replicas.get(group).is_some_and(is_worthwhile)));
-        while self.running.len() < RUNNING_MAX {
+        while self.count_started() < RUNNING_MAX {
             let Some(group) = self.queued.pop_first() else { break };
             match group {
                 META => self.events.report_incident(META, IncidentKind::CheckpointWanted.bare()),
@@ -330,6 +356,7 @@ impl Checkpoints {
         self.must_flush |= self.erased.len() < erasing;
         self.queued.extend(self.erased.keys());
 
+        raft.files().needs_space = self.is_disk_full;
         let was_flushing = std::mem::replace(&mut self.is_flushing, raft.is_flushing());
         let is_oversized = !was_flushing && raft.files().bytes() > 2 * self.wal_size.bytes() && !raft.is_retaining();
         if !self.is_flushing && (std::mem::take(&mut self.must_flush) || is_oversized) {
@@ -338,9 +365,9 @@ impl Checkpoints {
             self.is_flushing = true;
         }
         raft.files().set_recycling(!self.is_flushing && !self.is_disk_full);
-        raft.files().needs_space = self.is_disk_full;
-        self.has_work = self.is_flushing || !self.queued.is_empty();
-        if self.is_marked && !self.is_flushing && self.erased.is_empty() && all_open {
+        let is_wal_erasing = self.is_flushing || self.is_marked && raft.files().is_removing();
+        self.has_work = is_wal_erasing || !self.queued.is_empty();
+        if self.is_marked && !is_wal_erasing && self.erased.is_empty() && all_open {
             // A marker that stays only makes the next start replace the WAL once more.
             self.is_marked = false;
             if let Err(error) = fs::remove_file(&self.marker) {

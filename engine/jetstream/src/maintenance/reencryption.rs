@@ -116,7 +116,7 @@ impl Reencryption {
 
     /// Does one round of work and returns the delay until the next.
     fn advance(&mut self, raft: &mut Raft, replicas: &Replicas, start_ns: u64) -> io::Result<u64> {
-        if !self.is_wal_done && !raft.is_flushing() {
+        if !self.is_wal_done && !raft.is_flushing() && !raft.files().is_removing() {
             self.is_wal_done = !raft.files().needs_rewrite()?;
             if !self.is_wal_done {
                 raft.flush_wal(start_ns);

@@ -35,6 +35,7 @@ const WRITEBACKS_MAX: usize = 64;
 /// The threads that all streams of a node share. Each kind of work has its own, so that none waits for another.
 #[derive(Debug)]
 pub(crate) struct Background {
+    creations: TaskPool,
     checkpoints: TaskPool,
     rewrites: TaskPool,
     opens: TaskPool,
@@ -70,6 +71,11 @@ impl<T: Send + 'static> Pending<T> {
         self.0 = Some(receiver);
         // The receiver is kept until it has the result.
         move || drop(sender.send(work()))
+    }
+
+    /// Returns whether a task was started and its result has not been taken.
+    pub(super) fn is_started(&self) -> bool {
+        self.0.is_some()
     }
 
     /// Returns the result once the task has ended, and waits for that if `wait` is set.
@@ -115,6 +121,7 @@ pub(super) fn sync_in_pieces(file: &File, bytes: u64) -> io::Result<()> {
 impl Default for Background {
     fn default() -> Self {
         Self {
+            creations: TaskPool::for_disk("nf-create", CHECKPOINT_THREADS),
             checkpoints: TaskPool::for_disk("nf-checkpoint", CHECKPOINT_THREADS).with_nice(HOUSEKEEPING_NICE),
             rewrites: TaskPool::for_disk("nf-rewrite", REWRITE_THREADS).with_nice(HOUSEKEEPING_NICE),
             opens: TaskPool::for_disk("nf-open", OPEN_THREADS),
@@ -132,6 +139,11 @@ impl Background {
     /// Runs `write`, which changes the directory of `group`.
     pub(super) fn write_checkpoint(&self, group: u32, write: impl FnOnce() + Send + 'static) {
         self.write(&self.checkpoints, group, write);
+    }
+
+    /// Like `write_checkpoint`, for the creation of the directory.
+    pub(super) fn create(&self, group: u32, create: impl FnOnce() + Send + 'static) {
+        self.write(&self.creations, group, create);
     }
 
     /// Like `write_checkpoint`, for the compaction or compression of blocks.

@@ -32,7 +32,7 @@ const PAGE_FILE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 20 };
 const TEMP_SUFFIX: &str = ".new";
 
 /// Whether a stream's directory exists. A new stream gets it with its first write, and until then is only in the WAL.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Presence {
     Created,
     Missing,
@@ -52,6 +52,10 @@ pub(crate) struct BlockFiles {
     /// These files write one checkpoint, so the directory needs an fsync only before and after the state file.
     writes_checkpoint: bool,
     presence: Presence,
+    /// The creation of the directory on another thread.
+    creation: Pending<Result<(), StorageError>>,
+    /// That has failed, so the next write tries again and reports the error.
+    has_failed_creation: bool,
     /// Erased ranges that the next `sync` writes, because that takes a journal in an authenticated file, and a copy of a
     /// file that has another name.
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
@@ -104,7 +108,17 @@ impl BlockFiles {
         files
     }
 
+    /// Takes the result of the creation on another thread, if it has ended or `wait` is set.
+    fn finish_creation(&mut self, wait: bool) {
+        match self.creation.take(wait) {
+            Some(Ok(())) => self.presence = Presence::Created,
+            Some(Err(_)) => self.has_failed_creation = true,
+            None => {}
+        }
+    }
+
     fn create_if_missing(&mut self) -> Result<(), StorageError> {
+        self.finish_creation(true);
         if self.presence == Presence::Created {
             return Ok(());
         }
@@ -141,6 +155,8 @@ impl BlockFiles {
             is_writable: false,
             writes_checkpoint: false,
             presence: Presence::Created,
+            creation: Pending::default(),
+            has_failed_creation: false,
             erased,
             checkpoint: Pending::default(),
             rewrite: Pending::default(),
@@ -329,6 +345,7 @@ impl BlockFiles {
 impl Drop for BlockFiles {
     fn drop(&mut self) {
         // The caller may go on to open the directory again.
+        self.finish_creation(true);
         self.take_performed(true);
         self.take_rewritten(true);
         let open_files = lock(&self.open).take_directory(self.number);
@@ -337,6 +354,21 @@ impl Drop for BlockFiles {
 }
 
 impl BlockStorage for BlockFiles {
+    /// Creates the directory of a new stream, which takes four fsyncs.
+    fn prepare_writes(&mut self) -> bool {
+        self.finish_creation(false);
+        if self.presence == Presence::Created || self.has_failed_creation {
+            return true;
+        }
+        if !self.creation.is_started() {
+            let mut files = self.for_background();
+            files.presence = self.presence.clone();
+            let task = self.creation.start(move || files.create_if_missing());
+            self.background().create(self.group, task);
+        }
+        false
+    }
+
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.create_if_missing()?;
         // A new header makes authenticated content unreadable, which must not happen before the new one is durable.
@@ -445,7 +477,7 @@ impl BlockStorage for BlockFiles {
     }
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
-        if self.presence == Presence::Missing && name == FileName::State(0) {
+        if self.presence == Presence::Missing && !self.creation.is_started() && name == FileName::State(0) {
             self.presence = Presence::Deferred(bytes.to_vec());
             return Ok(());
         }

@@ -17,8 +17,16 @@ const COMPRESSION_FLAGS: IFlags = IFlags::from_bits_retain(0x4 | 0x400);
 const DIRECTORY_MODE: u32 = 0o700;
 pub(super) const FILE_MODE: u32 = 0o600;
 
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has called `sync_directory`.
+    pub(crate) static DIRECTORY_SYNCS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 /// Fsyncs a directory to make its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    #[cfg(test)]
+    DIRECTORY_SYNCS.set(DIRECTORY_SYNCS.get() + 1);
     File::open(directory)?.sync_all()
 }
 

@@ -40,6 +40,10 @@ macro_rules! forward {
 }
 
 impl BlockStorage for StreamFiles {
+    fn prepare_writes(&mut self) -> bool {
+        forward!(self.prepare_writes())
+    }
+
     fn reserve(&mut self, name: FileName, bytes: usize) {
         forward!(self.reserve(name, bytes))
     }

@@ -11,6 +11,7 @@ mod damage;
 mod offload;
 mod output;
 mod payloads;
+mod removals;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -30,7 +31,8 @@ use self::damage::Watch;
 use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
 pub(super) use self::payloads::read_payloads;
-use self::payloads::Payloads;
+use self::payloads::{list_payloads, Payloads};
+use self::removals::Removals;
 use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
@@ -81,6 +83,7 @@ pub struct WalDir {
     /// The directory was deleted or replaced and cannot be restored, and that has been noted.
     is_restore_failing: bool,
     payloads: Payloads,
+    removals: Removals,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
     /// The disk is full, so the space of a removed file is needed at once.
@@ -134,7 +137,7 @@ impl WalDir {
             }
             let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
             let spare = EncryptedFile::new(File::open(entry.path())?, FileId::Segment(number), &keys);
-            if !spare.is_ok_and(|spare| is_reusable(&spare)) {
+            if spares.len() >= SPARES_MAX || !spare.is_ok_and(|spare| is_reusable(&spare)) {
                 fs::remove_file(entry.path())?;
                 continue;
             }
@@ -149,6 +152,7 @@ impl WalDir {
             has_unsynced_spare: false,
             is_restore_failing: false,
             payloads: Payloads::default(),
+            removals: Removals::default(),
             recycles: true,
             needs_space: false,
             writes_through: false,
@@ -206,7 +210,7 @@ impl WalDir {
     }
 
     pub(crate) fn remove_spares(&mut self) {
-        self.spares.drain(..).for_each(|(spare, _)| self.failures.remove_file(&spare));
+        std::mem::take(&mut self.spares).into_iter().for_each(|(spare, _)| self.discard_spare(spare));
     }
 
     /// Returns the disk usage of segments and spares. Payload files usually share their space with blocks.
@@ -224,14 +228,12 @@ impl WalDir {
         let is_direct = self.writes_through && !self.keys.is_enabled();
         let bytes = if is_direct { bytes.next_multiple_of(BLOCK_BYTES as u64) } else { self.keys.file_bytes(bytes) };
         let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
-        if spare.is_none() || self.keys.is_enabled() {
+        if self.keys.is_enabled() {
             self.sync_spares()?;
         }
         if spare.is_none() {
             // The spares have an obsolete size.
-            let handles: Vec<File> = self.spares.iter().filter_map(|(spare, _)| File::open(spare).ok()).collect();
             self.remove_spares();
-            handles.into_iter().for_each(|handle| self.close_removed(handle));
         }
         let source = spare.as_ref().unwrap_or(&path);
         let prepare = |file: File| {
@@ -292,16 +294,22 @@ impl WalDir {
         let removed = self.open.remove(&segment);
         self.output.take_if(|(active, _)| *active == segment);
         let path = self.path(segment);
-        if !self.recycles || self.spares.len() >= SPARES_MAX || !is_reusable {
+        if !is_reusable {
             self.sync_spares()?;
             remove_if_present(&path)?;
-            self.close_removed(removed);
+            // Closing the file frees its blocks.
+            self.run_removal(move || drop(removed));
             return Ok(());
         }
+        // Segments must disappear in order, so even one that another thread is going to remove becomes a spare now.
+        drop(removed);
         let spare = path.with_extension("spare");
         fs::rename(path, &spare)?;
-        self.spares.push((spare, bytes));
         self.has_unsynced_spare = true;
+        match self.recycles && self.spares.len() < SPARES_MAX {
+            true => self.spares.push((spare, bytes)),
+            false => self.discard_spare(spare),
+        }
         Ok(())
     }
 
@@ -313,15 +321,6 @@ impl WalDir {
             self.has_unsynced_spare = false;
         }
         Ok(())
-    }
-
-    /// Closes a removed file. That frees its blocks, which is slow, so another thread does it unless the space is needed
-    /// now. The log that was retained for a follower would block this thread for seconds.
-    fn close_removed(&self, file: impl Send + 'static) {
-        if !self.needs_space && self.thread.is_some() {
-            // If no thread can be started, it happens here.
-            let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(file));
-        }
     }
 
     /// Makes a new segment the active one.
@@ -403,7 +402,9 @@ impl WalDir {
         create_directory(&target)?;
         let name = format!("{segment:016}");
         fs::write(target.join(format!("{name}.txt")), format!("{reason}\n"))?;
-        for file in self.list_payloads()?.iter().filter(|file| file.segment == segment).map(ToString::to_string) {
+        for file in
+            list_payloads(&self.directory)?.iter().filter(|file| file.segment == segment).map(ToString::to_string)
+        {
             fs::rename(self.directory.join(&file), target.join(file))?;
         }
         fs::rename(self.path(segment), target.join(format!("{name}.log")))?;
@@ -528,8 +529,7 @@ impl WalFiles for WalDir {
         // On failure, the segment is removed at the next start.
         let removed = self.recycle_or_remove(segment);
         self.failures.note(&self.path(segment), "removed", removed);
-        let removed = self.remove_unused_payloads();
-        self.failures.note(&self.directory, "cleared of unused payload files", removed);
+        self.remove_unused_payloads(segment);
     }
 
     fn quarantine(&mut self, segment: u64, reason: &str) {
@@ -638,6 +638,45 @@ mod tests {
         raft.ready(2, &mut ready);
         assert!(ready.committed.iter().map(|entry| &*entry.data).eq(written));
         assert_eq!(ready.notices, []);
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    fn count_spares(directory: &Path) -> usize {
+        let names = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name());
+        names.filter(|name| name.to_string_lossy().ends_with(".spare")).count()
+    }
+
+    /// Removes five segments while the thread for removals is held up, until the returned sender is dropped.
+    fn remove_segments_slowly(directory: &Path) -> (WalDir, std::sync::mpsc::Sender<()>) {
+        let mut files = WalDir::open(directory, Keys::default()).unwrap();
+        files.start_thread(|| {}).unwrap();
+        (1..=6).for_each(|segment| files.create(segment, 8192).unwrap());
+        let (release, held) = std::sync::mpsc::channel();
+        files.run_removal(move || _ = held.recv());
+        (1..=5).for_each(|segment| files.remove(segment));
+        assert_eq!((files.list(), count_spares(directory)), (Ok(vec![6]), 5));
+        assert!(files.is_removing());
+        (files, release)
+    }
+
+    #[test]
+    fn segments_are_removed_on_another_thread() {
+        let directory = temp_dir("removals");
+        let (mut files, release) = remove_segments_slowly(&directory);
+        drop(release);
+        while files.is_removing() {
+            std::thread::yield_now();
+        }
+        assert_eq!((count_spares(&directory), files.failures.take()), (SPARES_MAX, Vec::new()));
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn next_start_completes_the_removals() {
+        let directory = temp_dir("left");
+        let (_files, _release) = remove_segments_slowly(&directory);
+        WalDir::open(&directory, Keys::default()).unwrap();
+        assert_eq!(count_spares(&directory), SPARES_MAX);
         fs::remove_dir_all(directory).unwrap();
     }
 

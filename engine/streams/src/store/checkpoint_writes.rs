@@ -141,6 +141,11 @@ impl<B: BlockStorage> Store<B> {
         self.blocks.page_file_bytes_min().filter(|_| !self.options.in_memory)
     }
 
+    /// Returns whether a checkpoint can start without waiting for the disk. See [`BlockStorage::prepare_writes`].
+    pub fn prepare_writes(&mut self) -> bool {
+        self.blocks.prepare_writes()
+    }
+
     /// Like [`Store::checkpoint`], but returns `None` if the storage continues in the background. The result then comes
     /// from [`Store::finish_checkpoint`].
     pub fn start_checkpoint(&mut self, extra: impl Into<Pieces>) -> Option<Result<(), StorageError>> {

@@ -114,6 +114,11 @@ pub enum LoadPriority {
 
 /// Storage for one stream's files. Only data written since a file's last `sync` may be lost.
 pub trait BlockStorage {
+    /// Returns whether a write can begin without waiting for the disk. If not, starts what it needs on another thread. A
+    /// caller that keeps asking gets true in the end, also if the write is going to fail.
+    fn prepare_writes(&mut self) -> bool {
+        true
+    }
     /// Writes at `offset`: the end of the file, or earlier when retrying after an error. Creates the file if needed;
     /// offset 0 starts it anew.
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError>;

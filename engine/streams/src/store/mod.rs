@@ -376,7 +376,7 @@ impl<B: BlockStorage> Store<B> {
         self.totals.bytes += self.message_size(subject.len(), headers.len(), payload.len());
         self.totals.last_seq = seq;
         self.totals.last_time_ns = time_ns;
-        if self.tail.should_flush() {
+        if self.tail.should_flush() && (self.blocks.prepare_writes() || !self.tail.can_delay_flush()) {
             if self.tail.written_to() == 0 {
                 self.blocks.reserve(FileName::Block(self.tail.block), self.options.block_bytes as usize);
             }

@@ -131,6 +131,11 @@ impl Tail {
         }
     }
 
+    /// Returns whether a flush that is due can be put off, because the buffer has room for more records.
+    pub(super) fn can_delay_flush(&self) -> bool {
+        self.plan.is_none() && self.bytes.len() < KEEP_BYTES
+    }
+
     /// Writes the unflushed bytes to the block file.
     pub(super) fn write<B: BlockStorage>(&mut self, blocks: &mut B) -> Result<(), StorageError> {
         if self.plan.is_some() {

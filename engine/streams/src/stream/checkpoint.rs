@@ -154,6 +154,11 @@ impl<B: BlockStorage> Stream<B> {
         Some(written.map(|()| self.log.record_checkpoint()))
     }
 
+    /// Returns whether a checkpoint can start without waiting for the disk. If not, the storage prepares for it.
+    pub fn prepare_writes(&mut self) -> bool {
+        self.contents.store_mut().prepare_writes()
+    }
+
     /// Returns whether a checkpoint was started and not finished. Another checkpoint or an export finishes it.
     pub fn is_checkpointing(&self) -> bool {
         self.contents.store().is_checkpointing()

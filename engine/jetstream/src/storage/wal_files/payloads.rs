@@ -12,7 +12,7 @@ use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::PayloadFile;
 
 use super::output::Operation;
-use super::WalDir;
+use super::{segment_path, WalDir};
 
 /// A payload file needs a descriptor and space that are not reserved. After a failure, the WAL does without for this long.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -66,25 +66,30 @@ impl WalDir {
         self.queued.push(Operation::SyncAll(Arc::clone(&self.directory_handle)));
     }
 
-    pub(super) fn list_payloads(&self) -> io::Result<Vec<PayloadFileName>> {
-        let entries = fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()?;
-        Ok(entries.iter().filter_map(|entry| PayloadFileName::parse(entry.file_name().to_str()?)).collect())
-    }
-
-    /// Removes the payload files whose segment is gone, also those that a crash has left.
-    pub(super) fn remove_unused_payloads(&mut self) -> io::Result<()> {
+    /// Removes the payload files of a segment that was removed, and those that a crash has left of earlier ones.
+    pub(super) fn remove_unused_payloads(&mut self, removed: u64) {
         self.payloads.durable.retain(|name| self.open.contains_key(&name.segment));
-        let mut removed = Vec::new();
-        for name in self.list_payloads()? {
-            if !self.open.contains_key(&name.segment) && !self.path(name.segment).try_exists()? {
-                let path = self.directory.join(name.to_string());
-                removed.extend(File::open(&path));
-                self.failures.remove_file(&path);
+        if self.open.contains_key(&removed) {
+            return;
+        }
+        let oldest = self.open.keys().next().copied().unwrap_or(removed);
+        let (directory, failures) = (self.directory.clone(), self.failures.clone());
+        let remove = move || -> io::Result<()> {
+            for name in list_payloads(&directory)? {
+                if (name.segment == removed || name.segment < oldest)
+                    && !segment_path(&directory, name.segment).try_exists()?
+                {
+                    failures.remove_file(&directory.join(name.to_string()));
+                }
             }
-        }
-        if !removed.is_empty() {
-            self.close_removed(removed);
-        }
-        Ok(())
+            Ok(())
+        };
+        let (directory, failures) = (self.directory.clone(), self.failures.clone());
+        self.run_removal(move || failures.note(&directory, "cleared of unused payload files", remove()));
     }
+}
+
+pub(super) fn list_payloads(directory: &Path) -> io::Result<Vec<PayloadFileName>> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    Ok(entries.iter().filter_map(|entry| PayloadFileName::parse(entry.file_name().to_str()?)).collect())
 }

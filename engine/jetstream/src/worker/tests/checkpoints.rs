@@ -7,13 +7,17 @@ use natsfleet_streams::stream::InboundKind;
 
 use super::{Cluster, CONFIG, GROUP, STEP_NS};
 use crate::interface::{Operation, StreamEvent};
+use crate::storage::file_system::DIRECTORY_SYNCS;
 
 /// Starts the two checkpoints that release a stream's log.
 fn start_checkpoints(cluster: &mut Cluster) {
     let worker = cluster.worker(1);
     worker.checkpoints.enqueue([GROUP].into_iter());
     worker.checkpoints.run(&mut worker.raft, &mut worker.replicas, true);
-    assert!(worker.replicas.get(GROUP).unwrap().stream().is_checkpointing());
+}
+
+fn is_checkpointing(cluster: &mut Cluster) -> bool {
+    cluster.worker(1).replicas.get(GROUP).unwrap().stream().is_checkpointing()
 }
 
 fn needs_checkpoint(cluster: &mut Cluster) -> bool {
@@ -29,10 +33,9 @@ fn failed_checkpoint_is_logged_and_releases_nothing() {
     let obstacles = ["state.0.new", "state.1.new"].map(|name| directory.join(name));
     obstacles.iter().for_each(|obstacle| fs::create_dir_all(obstacle).unwrap());
     start_checkpoints(&mut cluster);
+    assert!(is_checkpointing(&mut cluster));
     cluster.publish(10, b"two");
-    cluster.wait_for("both attempts", |cluster| {
-        !cluster.worker(1).replicas.get(GROUP).unwrap().stream().is_checkpointing()
-    });
+    cluster.wait_for("both attempts", |cluster| !is_checkpointing(cluster));
     cluster.step();
     assert_eq!(cluster.warnings().len(), 1, "{:?}", cluster.warnings());
     assert!(cluster.warnings()[0].contains("could not write a checkpoint") && needs_checkpoint(&mut cluster));
@@ -47,10 +50,54 @@ fn failed_checkpoint_is_logged_and_releases_nothing() {
 }
 
 #[test]
+fn directory_of_a_new_stream_is_created_on_another_thread() {
+    // The first write is that of a checkpoint, or that of a full buffer.
+    for payload_bytes in [10, 30_000] {
+        let (mut cluster, placement) = Cluster::with_stream(1);
+        cluster.leader(GROUP);
+        let syncs = DIRECTORY_SYNCS.get();
+        (0..10).for_each(|_| cluster.publish(1, &vec![b'x'; payload_bytes]));
+        start_checkpoints(&mut cluster);
+        cluster.wait_for("the log to be released", |cluster| !needs_checkpoint(cluster));
+        assert_eq!(DIRECTORY_SYNCS.get(), syncs, "{payload_bytes}");
+        cluster.restart(1, &placement, CONFIG);
+        assert_eq!(cluster.messages(1), 10);
+    }
+}
+
+#[test]
+fn directory_that_cannot_be_created_is_logged_and_tried_again() {
+    let (mut cluster, _) = Cluster::with_stream(1);
+    cluster.publish(10, b"one");
+    let obstacle = cluster.store_dir(1).join(format!("streams/{GROUP}/state.0.new"));
+    fs::create_dir_all(&obstacle).unwrap();
+    start_checkpoints(&mut cluster);
+    cluster.wait_for("the warning", |cluster| cluster.warnings().iter().any(|text| text.contains("checkpoint")));
+    fs::remove_dir(obstacle).unwrap();
+    start_checkpoints(&mut cluster);
+    cluster.wait_for("the log to be released", |cluster| !needs_checkpoint(cluster));
+}
+
+#[test]
 fn stream_removed_during_a_checkpoint_leaves_no_files() {
+    let (mut cluster, _) = Cluster::with_stream(1);
+    cluster.checkpoint(1);
+    cluster.publish(10, b"one");
+    start_checkpoints(&mut cluster);
+    assert!(is_checkpointing(&mut cluster));
+    check_removal(cluster);
+}
+
+#[test]
+fn stream_removed_while_its_directory_is_created_leaves_no_files() {
     let (mut cluster, _) = Cluster::with_stream(1);
     cluster.publish(10, b"one");
     start_checkpoints(&mut cluster);
+    assert!(!is_checkpointing(&mut cluster));
+    check_removal(cluster);
+}
+
+fn check_removal(mut cluster: Cluster) {
     cluster.worker(1).submit(Operation::RemoveStream { group: GROUP }, 2);
     let is_reply = |event: &StreamEvent| matches!(event, StreamEvent::RequestCompleted { request_id: 2, .. });
     while !cluster.member(1).events.iter().any(is_reply) {
