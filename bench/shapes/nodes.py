@@ -95,20 +95,18 @@ class Nodes:
         """Stop the servers, copy their stores, and start them again."""
         for server in self.deployment.servers:
             server.stop(self.timeout_s)
-        shutil.copytree(self.deployment.store, self._saved)
+        # By its `stamp`, a natsfleet node would notice the copy and recover as it does from a lost quorum. That is not
+        # needed, because all nodes return to the same moment.
+        shutil.copytree(self.deployment.store, self._saved, ignore=shutil.ignore_patterns("stamp"))
         self._start()
 
     def restore(self) -> None:
         """Kill the servers, and start them on the stores that `save` copied."""
-        self._discard_stores()
+        for server in self.deployment.servers:
+            server.kill()
+        shutil.rmtree(self.deployment.store)
         shutil.copytree(self._saved, self.deployment.store)
         self._start()
-
-    def wipe(self) -> None:
-        """Kill the servers, and start them on stores that have only the other account's streams."""
-        self._discard_stores()
-        self._start()
-        self._create_other_streams()
 
     def list_groups(self) -> list[RaftGroup]:
         """Return the groups whose elections count, which are none without a cluster."""
@@ -141,11 +139,7 @@ class Nodes:
             server.start(self.timeout_s)
         for number in range(self.replicas):
             self.deployment.wait_healthy(number, self.timeout_s)
-
-    def _discard_stores(self) -> None:
-        for server in self.deployment.servers:
-            server.kill()
-        shutil.rmtree(self.deployment.store)
+        self._spread_other_leaders()
 
     def _create_other_streams(self) -> None:
         with self.connect(probe.USER) as connection:

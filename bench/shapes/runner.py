@@ -76,11 +76,7 @@ def measure(launch: LaunchSpec, plan: Plan) -> Iterator[Cell]:
 
 
 class _Run:
-    """Knows what earlier operations have left behind, and puts the shape back when the next one needs it.
-
-    A single server starts from a copy of its store. A cluster is filled again, because natsfleet's nodes would notice
-    the copies and recover as they do from a lost quorum.
-    """
+    """Knows what earlier operations have left behind, and restores the filled stores when the next one needs them."""
 
     def __init__(self, plan: Plan, nodes: Nodes, meter: Meter) -> None:
         self._shape = SHAPES[plan.shape](plan.scale)
@@ -92,12 +88,11 @@ class _Run:
     def fill(self) -> None:
         with self._trial() as trial:
             trial.once(lambda: self._build(trial))
-        if self._nodes.replicas == 1:
-            self._nodes.save()
+        self._nodes.save()
 
     def attempt(self, operation: Operation) -> str:
         problem = _attempt(lambda: self._run(operation))
-        self._left = Effect.NODES if problem else max(self._left, operation.effect)
+        self._left = Effect.LARGE if problem else max(self._left, operation.effect)
         return problem
 
     def take_figures(self) -> Figures | None:
@@ -106,23 +101,12 @@ class _Run:
 
     def _run(self, operation: Operation) -> None:
         if self._left is not Effect.NONE and not self._left is operation.effect is Effect.SMALL:
-            self._put_back()
+            self._nodes.restore()
             self._left = Effect.NONE
         with self._trial() as trial:
             trial.stream.wait_replicated()
             trial.stream.wait_consumers()
             operation.run(trial)
-
-    def _put_back(self) -> None:
-        if self._nodes.replicas == 1:
-            self._nodes.restore()
-            return
-        if self._left is Effect.NODES:
-            self._nodes.wipe()
-        with self._trial() as trial:
-            for name in trial.connection.poll("STREAM.NAMES").listed_streams:
-                trial.stream.delete(msgspec.json.decode(name, type=str))
-            self._build(trial)
 
     def _build(self, trial: Trial) -> None:
         trial.connection.allow(self._nodes.timeout_s * _FILL_TIMEOUTS)

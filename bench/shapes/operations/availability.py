@@ -111,8 +111,7 @@ def _cancel_move(call: str, trial: Trial) -> None:
 
 def list_operations() -> Iterator[Operation]:
     """Yield the operations of this module."""
-    # A restart leaves its node without a leader of the other account's streams.
-    yield Operation(RESTART, _restart, Effect.NODES)
+    yield Operation(RESTART, _restart, Effect.LARGE)
     change = partial(Operation, effect=Effect.NONE, needs_cluster=True)
     stream = partial(_step_down, INFO, f"STREAM.LEADER.STEPDOWN.{STREAM}")
     consumer = partial(
@@ -130,8 +129,7 @@ def list_operations() -> Iterator[Operation]:
         ("server-evacuate", "SERVER.EVACUATE", "peer"),
         ("server-remove", "SERVER.REMOVE", "peer"),
     ):
-        effect = Effect.NODES if pattern.startswith("SERVER.") else Effect.LARGE
-        yield place(name, partial(_replace_follower, _fill_in(pattern), field), endpoints=(pattern,), effect=effect)
+        yield place(name, partial(_replace_follower, _fill_in(pattern), field), endpoints=(pattern,))
     for name, pattern in (
         ("move-cancel", "STREAM.CANCEL_MOVE.*"),
         ("move-cancel-system", "ACCOUNT.STREAM.CANCEL_MOVE.*.*"),

@@ -23,9 +23,7 @@ class Effect(enum.IntEnum):
     SMALL = 1
     """It adds or removes a few messages, and tolerates the other operations of its kind."""
     LARGE = 2
-    """It needs the exact shape, which must be put back after it."""
-    NODES = 3
-    """It also leaves the nodes unfit for further measurements, as any operation that fails may."""
+    """It needs the exact shape. The nodes must be restored after it, as after any operation that fails."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
