@@ -6,8 +6,6 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-import msgspec
-
 from bench.jetstream.deployment import FAILURES
 from bench.kit.servers import LaunchSpec
 from bench.shapes.answers import WrongAnswerError
@@ -21,7 +19,6 @@ from bench.shapes.stream import StreamClient
 
 FILL = "fill"
 _FAILURES = (*FAILURES, WrongAnswerError)
-_FILL_TIMEOUTS = 10
 _PROBLEM_CHARACTERS_MAX = 400
 
 
@@ -109,7 +106,7 @@ class _Run:
             operation.run(trial)
 
     def _build(self, trial: Trial) -> None:
-        trial.connection.allow(self._nodes.timeout_s * _FILL_TIMEOUTS)
+        trial.allow_fill()
         self._pending = trial.stream.build()
 
     @contextlib.contextmanager

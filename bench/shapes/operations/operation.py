@@ -13,6 +13,7 @@ from bench.shapes.shapes import Shape
 from bench.shapes.stream import StreamClient
 
 REPETITIONS_MAX = 1000
+_FILL_TIMEOUTS = 10
 
 
 class Effect(enum.IntEnum):
@@ -44,6 +45,10 @@ class Trial:
     def connection(self) -> Connection:
         """The connection of the stream's account."""
         return self.stream.connection
+
+    def allow_fill(self) -> None:
+        """Give the connection the time to build the shape."""
+        self.connection.allow(self.nodes.timeout_s * _FILL_TIMEOUTS)
 
     def once(self, action: Callable[[], object], *, elects: Collection[GroupKind] = ()) -> None:
         """Measure one call of `action`, which asks for an election in the groups of `elects`."""

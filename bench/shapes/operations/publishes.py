@@ -138,6 +138,7 @@ def _increment(trial: Trial) -> None:
     """A stream cannot become a counter later, so this builds the shape again."""
     stream, headers = trial.stream, {"Nats-Incr": "+1"}
     stream.delete()
+    trial.allow_fill()
     stream.build(headers=headers, payload=b"", allow_msg_counter=True, allow_msg_ttl=False, allow_msg_schedules=False)
 
     def action(number: int) -> None:

@@ -151,6 +151,7 @@ def _interest_delete_last(trial: Trial) -> None:
 def _work_queue_ack(trial: Trial) -> None:
     """A stream cannot become a work queue later, so this builds the shape again."""
     trial.stream.delete()
+    trial.allow_fill()
     _acknowledge(trial, trial.stream.build(retention="workqueue"))
 
 
