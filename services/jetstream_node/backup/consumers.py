@@ -17,6 +17,7 @@ from services.shared.backup.consumers import (
     ConsumerState,
     Part,
     SavedConsumer,
+    SplitConsumer,
     iter_parts,
 )
 from services.shared.engine import commands
@@ -50,6 +51,8 @@ class PositionStep(msgspec.Struct, frozen=True, tag="set_state"):
 
 
 RestoreStep: TypeAlias = CreateStep | PositionStep
+RestorePhase: TypeAlias = Iterable[Iterable[RestoreStep]]
+"""Series of steps. Each series runs in order, and different ones may run at the same time."""
 
 
 def encode_saved_consumers(consumers: list[ConsumerBackup]) -> dict[str, bytes]:
@@ -99,17 +102,26 @@ def decode_configs(consumers: Iterable[tuple[str, SavedConsumer]]) -> dict[str, 
     return {name: config for name, config in configs.items() if not config.direct}
 
 
-def build_restore_steps(
+def plan_restore(
     consumers: Mapping[str, SavedConsumer], configs: Mapping[str, ConsumerConfig], stream: StreamConfig, *, now: str
-) -> Iterator[RestoreStep]:
-    """Yield the steps that restore consumers. `configs` is from `decode_configs`.
+) -> Iterator[RestorePhase]:
+    """Yield the phases that restore consumers. `configs` is from `decode_configs`.
 
     All consumers are first created at the start of the stream, so that an interest stream retains every message.
     """
-    configs = adapt_consumers(configs, stream)
-    for name, config in configs.items():
-        from_start = replace(config, deliver_policy="all", opt_start_time="", inactive_threshold=0)
-        yield CreateStep(name, from_start, now)
-    for name, config in configs.items():
+
+    def position(name: str, config: ConsumerConfig) -> Iterator[RestoreStep]:
         yield from _build_position_steps(name, consumers[name])
-        yield CreateStep(name, config, now)
+        if config != _from_start(config):
+            yield CreateStep(name, config, now)
+
+    configs = adapt_consumers(configs, stream)
+    yield ([CreateStep(name, _from_start(config), now)] for name, config in configs.items())
+    # While a position is incomplete, setting another one would release messages that its later parts need.
+    split = {name for name in configs if isinstance(consumers[name], SplitConsumer)}
+    yield [(step for name, config in configs.items() if name in split for step in position(name, config))]
+    yield (position(name, config) for name, config in configs.items() if name not in split)
+
+
+def _from_start(config: ConsumerConfig) -> ConsumerConfig:
+    return replace(config, deliver_policy="all", opt_start_time="", inactive_threshold=0)

@@ -32,6 +32,8 @@ class Rpc(Struct, Generic[T], frozen=True, omit_defaults=True):
     is_retryable: ClassVar[bool] = True
     needs_serving: ClassVar[bool] = True
     """False for the calls of a restore, which precede serving clients, and for those that concern only the Raft group."""
+    may_take_long: ClassVar[bool] = False
+    """The caller waits for as long as the leader says that it is busy."""
 
     @classmethod
     def result_type(cls) -> type[T]:
@@ -120,6 +122,7 @@ class RestoreConsumer(Rpc[object], frozen=True, tag="order"):
 
     is_retryable = False
     needs_serving = False
+    may_take_long = True
 
     step: Inline[RestoreStep]
 
@@ -129,6 +132,7 @@ class LoadMessages(Rpc[LoadResult], frozen=True, tag="restore"):
 
     is_retryable = False
     needs_serving = False
+    may_take_long = True
 
 
 class MarkEmptied(Rpc[object], frozen=True, tag="emptied"):
@@ -151,7 +155,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. Earlier releases ignore
     that field, so it comes with a call for no groups, to which they respond with an empty result. The same holds for
-    `wants_disk`, which asks for the `DiskSpace`.
+    `wants_disk`, which asks for the `DiskSpace`. With `accepts_busy`, a leader says each second that it is still working.
     """
 
     group: int | None = None
@@ -160,6 +164,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     hosts: list[int] = []
     totals_of: str | None = None
     wants_disk: bool = False
+    accepts_busy: bool = False
     meta_index: int = field(name="at")
     call: object = field(default=None, name="do")
     sender: int = field(name="from")

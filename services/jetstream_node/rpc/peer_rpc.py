@@ -119,7 +119,7 @@ class PeerRpc:
     async def _call_once(self, group: int, call: Rpc[T], data: bytes, *, is_local: bool) -> T:
         if is_local:
             return await self._server.execute(group, call, data)
-        request = replace(self._envelope(), group=group, call=call)
+        request = replace(self._envelope(), group=group, call=call, accepts_busy=call.may_take_long)
         responses = await self._request(request, data, count=1, timeout_s=RETRY_S if call.is_retryable else TIMEOUT_S)
         for response in decode_responses(responses):
             if (error := response.error) is not None:
@@ -216,4 +216,5 @@ class PeerRpc:
             timeout_s=timeout_s,
             expect_more=expect_more,
             inbox_prefix=subjects.inbox_prefix(self._file.node_id),
+            accepts_busy=request.accepts_busy,
         )

@@ -23,6 +23,7 @@ from services.jetstream_node.schema.errors import ApiError, as_api_error
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.requester import BUSY
 from services.shared.engine.events import Delivery
 from services.shared.engine.operations import META
 from services.shared.telemetry.boundary import Boundary
@@ -35,6 +36,7 @@ T = TypeVar("T")
 
 TIMEOUT_S: Final = 4.0
 """Time to wait for a leader. Clients time out after 5 s."""
+BUSY_INTERVAL_S: Final = 1.0
 IN_FLIGHT_MAX: Final = 10_000
 
 
@@ -83,6 +85,9 @@ class RpcServer:
             self._nursery.start_soon(self._handle, event, request, data)
 
     async def _handle(self, event: Delivery, request: RpcRequest, data: bytes) -> None:
+        working = trio.CancelScope()
+        if request.accepts_busy and request.group is not None:
+            self._nursery.start_soon(self._report_busy, event, request.group, working)
         try:
             await self._meta.wait_applied(request.meta_index, timeout_s=TIMEOUT_S)
             response = await self._dispatch(request, data)
@@ -92,10 +97,18 @@ class RpcServer:
                 self._leaders.local_id, error=RequestFailure(error.code, error.err_code, error.description)
             )
         finally:
+            working.cancel()
             self._in_flight -= 1
         if response is not None:
             with Boundary(self._log, "a request of another JetStream node"):
                 self._respond(event, response)
+
+    async def _report_busy(self, event: Delivery, group: int, working: trio.CancelScope) -> None:
+        with working, Boundary(self._log, "a request of another JetStream node"):
+            while True:
+                await trio.sleep(BUSY_INTERVAL_S)
+                if self._leaders.is_leader(group):
+                    self._publisher.publish(event.account, event.reply, BUSY)
 
     def _respond(self, event: Delivery, response: RpcResponse) -> None:
         self._publisher.publish(event.account, event.reply, encode_json(response))

@@ -21,6 +21,8 @@ _TOKEN_CHARS: Final = 8
 NUID_CHARS: Final = 22
 LIVENESS_CHECK_S: Final = 0.2
 """Interval between checks that the remaining responders are still online."""
+BUSY: Final = b"busy"
+"""A responder sends this while it works on a long request. It is no response, and restarts the timeout."""
 
 
 class Requester:
@@ -55,6 +57,7 @@ class Requester:
         timeout_s: float,
         expect_more: Callable[[Sequence[bytes]], bool] = lambda responses: True,
         inbox_prefix: str = _INBOX_PREFIX,
+        accepts_busy: bool = False,
     ) -> list[bytes]:
         """Send a request and return up to `count` responses.
 
@@ -66,7 +69,10 @@ class Requester:
             while True:
                 with trio.move_on_at(min(deadline, trio.current_time() + LIVENESS_CHECK_S)):
                     while len(responses) < count:
-                        responses.append((await replies.next()).payload)
+                        if (payload := (await replies.next()).payload) == BUSY and accepts_busy:
+                            deadline = trio.current_time() + timeout_s
+                        else:
+                            responses.append(payload)
                 if len(responses) >= count or trio.current_time() >= deadline or not expect_more(responses):
                     break
         return responses

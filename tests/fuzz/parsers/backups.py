@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from services.jetstream_node.api.handlers.fragments import decode_packed
-from services.jetstream_node.backup.consumers import build_position_step, build_restore_steps, decode_configs
+from services.jetstream_node.backup.consumers import build_position_step, decode_configs, plan_restore
 from services.jetstream_node.backup.loader import find_source_positions
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.backup.archive import CONSUMERS, END, MAGIC, STATE, encode_entry
@@ -92,8 +92,9 @@ def build_parsers(stack: ExitStack) -> Iterator[Parser[Any]]:
     def restore_consumers(consumers: dict[str, SavedConsumer]) -> None:
         store.replace_stream(STREAM)
         with suppress(ApiError):  # The restore fails with this error.
-            for command in build_restore_steps(consumers, decode_configs(consumers.items()), STREAM, now=TIME):
-                store.call(command)
+            for phase in plan_restore(consumers, decode_configs(consumers.items()), STREAM, now=TIME):
+                for step in (step for steps in phase for step in steps):
+                    store.call(step)
 
     backup = partial(Parser, errors=(ValueError, OSError), use=restore_consumers, gate_cases=200)
     yield backup(

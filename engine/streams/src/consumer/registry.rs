@@ -351,19 +351,34 @@ impl Consumers {
     /// Returns a sequence from which some consumer needs every message on `subject`. It is the lowest such sequence, or
     /// any up to `low_enough`.
     pub(crate) fn all_needed_from(&self, subject: &[u8], low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
-        let mut lowest = u64::MAX;
-        let mut visit = |list: &NumberList| {
-            for consumer in list.as_slice().iter().filter_map(|&number| self.list.get(number)) {
-                if lowest <= low_enough {
-                    break;
-                }
-                store.add_work(1);
-                lowest = lowest.min(consumer.position.unread_from());
+        let mut lowest = self.unfiltered_need_from(low_enough, store);
+        self.filters.for_each_match(subject, &mut |list| {
+            if let Some(list) = self.lists.get(list as usize) {
+                lowest = self.lowest_unread(list, lowest, low_enough, store);
             }
-        };
-        visit(&self.unfiltered);
-        self.filters
-            .for_each_match(subject, &mut |list| self.lists.get(list as usize).into_iter().for_each(&mut visit));
+        });
+        lowest
+    }
+
+    /// Like `all_needed_from`, for the messages on all subjects.
+    pub(crate) fn unfiltered_need_from(&self, low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
+        self.lowest_unread(&self.unfiltered, u64::MAX, low_enough, store)
+    }
+
+    fn lowest_unread(
+        &self,
+        list: &NumberList,
+        mut lowest: u64,
+        low_enough: u64,
+        store: &Store<impl BlockStorage>,
+    ) -> u64 {
+        for consumer in list.as_slice().iter().filter_map(|&number| self.list.get(number)) {
+            if lowest <= low_enough {
+                break;
+            }
+            store.add_work(1);
+            lowest = lowest.min(consumer.position.unread_from());
+        }
         lowest
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct Contents<B: BlockStorage> {
     /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
     removals: VecDeque<Removal>,
+    /// It only saves work, so a checkpoint does not have it.
+    checked: Option<policy::Checked>,
     /// The work of one step of the consumers.
     step_work: u64,
     /// The messages that a work queue without consumers has lost to its limits since the last survey.
@@ -99,6 +101,7 @@ impl<B: BlockStorage> Contents<B> {
             loading: Loading::Idle,
             released: Vec::new(),
             removals: VecDeque::new(),
+            checked: None,
             step_work: STEP_WORK,
             unclaimed_losses: 0,
         }

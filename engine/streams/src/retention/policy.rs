@@ -58,6 +58,13 @@ impl Needed {
     }
 }
 
+/// The messages that an interest stream has checked and kept, while no consumer can have stopped needing one of them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Checked {
+    from: u64,
+    last_seq: u64,
+}
+
 fn match_all() -> Filter {
     Filter::new(std::iter::empty::<&[u8]>())
 }
@@ -134,8 +141,13 @@ impl<B: BlockStorage> Contents<B> {
     /// Queues a check of the messages that were needed before the consumers or the retention policy changed.
     pub(crate) fn release_needed(&mut self, needed: Needed, ctx: &StreamContext<'_>) {
         let (Needed { from, mut filter, unacknowledged }, totals) = (needed, self.store.totals());
-        let seqs = from.max(totals.first_seq)..totals.last_seq + 1;
-        if ctx.config.retention != Retention::Interest || seqs.is_empty() {
+        self.forget_checked();
+        if ctx.config.retention != Retention::Interest {
+            return;
+        }
+        let start = from.max(totals.first_seq);
+        let seqs = start..self.consumers.unfiltered_need_from(start, &self.store).min(totals.last_seq + 1);
+        if seqs.is_empty() {
             return;
         }
         if self.consumers.len() == 0 {
@@ -155,6 +167,30 @@ impl<B: BlockStorage> Contents<B> {
             false => u64::MAX,
         };
         self.removals.push_back(Removal::Released(Release::Matches { filter: Box::new(filter), seqs, checks_left }));
+    }
+
+    /// Like `release_needed` for all messages starting at `from`, after a consumer that `needed` some was given a position.
+    ///
+    /// A restore does that for each consumer. After the first check, it is enough to look at the messages of that one.
+    pub(crate) fn release_after_positioning(&mut self, from: u64, needed: Needed, ctx: &StreamContext<'_>) {
+        let last_seq = self.store.totals().last_seq;
+        // Unacknowledged messages would be removed in another order than by a replica that checks all.
+        let covers = |checked: &Checked| {
+            checked.from <= from
+                && checked.last_seq == last_seq
+                && from == needed.from
+                && needed.unacknowledged.is_empty()
+        };
+        let checked = self.checked.filter(covers);
+        self.release_needed(if checked.is_some() { needed } else { Needed::all(from) }, ctx);
+        if ctx.format.has(Rule::RELEASES_BY_FILTER) {
+            self.checked = checked.or(Some(Checked { from, last_seq }));
+        }
+    }
+
+    /// Call before anything that may leave a message without a consumer that needs it.
+    pub(crate) fn forget_checked(&mut self) {
+        self.checked = None;
     }
 
     pub(super) fn continue_release(

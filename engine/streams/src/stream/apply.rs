@@ -161,6 +161,9 @@ impl<B: BlockStorage> Stream<B> {
         let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
         let ctx = &mut env.context(out);
         contents.store_mut().unpin();
+        if !matches!(kind, RecordKind::Time | RecordKind::Command) {
+            contents.forget_checked();
+        }
         match kind {
             RecordKind::Publishes => {}
             RecordKind::Publisher => {

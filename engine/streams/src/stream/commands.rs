@@ -151,6 +151,9 @@ impl<B: BlockStorage> Stream<B> {
     pub(super) fn apply_command(&mut self, record: CommandRecord, out: &mut Effects) {
         let is_awaited = !self.confirm_early(&record) && record.process_id == self.env.setup().process_id;
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
+        if !matches!(record.command, CommandV1::CreateConsumer(_) | CommandV1::SetState(_) | CommandV1::EndBatch(_)) {
+            contents.forget_checked();
+        }
         let response = match record.command {
             CommandV1::Update(config) => {
                 self.update(*config);

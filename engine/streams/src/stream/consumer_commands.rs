@@ -172,10 +172,13 @@ impl SetState {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<CommandReply, ApiError> {
+        let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
+        // The earlier parts have released nothing.
+        let from = if self.state.part.is_some() { 0 } else { consumer.first_needed() };
+        let needed = if self.state.part.is_some() { Needed::all(0) } else { Needed::by(consumer, ctx) };
+        let number = consumer.number;
         let (consumers, consumer_ctx) = contents.consumer_context(ctx.time_ns, ctx);
         let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
-        let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
-        let (number, first) = (consumer.number, consumer.first_needed());
         let mut is_outside_filter = false;
         consumers.update(number, store.totals().last_seq, |consumer| {
             is_outside_filter = consumer.set_state(&self.state, store, now_ns, format);
@@ -183,9 +186,9 @@ impl SetState {
         if is_outside_filter {
             consumers.mark_refiltered(number);
         }
-        if self.state.is_complete() {
-            // The earlier parts have released nothing.
-            contents.release_needed(Needed::all(if self.state.part.is_some() { 0 } else { first }), ctx);
+        match self.state.is_complete() {
+            true => contents.release_after_positioning(from, needed, ctx),
+            false => contents.forget_checked(),
         }
         Ok(CommandReply::Done(()))
     }

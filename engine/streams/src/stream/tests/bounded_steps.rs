@@ -183,6 +183,54 @@ fn change_of_an_interest_consumer_costs_what_its_filter_matches() {
 }
 
 #[test]
+fn restore_of_an_interest_stream_checks_all_messages_only_once() {
+    let extra = json!({"retention": "interest"});
+    for is_filtered in [true, false] {
+        let mut harness = Harness::new(extra.clone());
+        for group in 0..30 {
+            let filter = if is_filtered { format!("a.{group}.*") } else { String::new() };
+            harness.add_consumer(&format!("c{group}"), &filter, "explicit");
+        }
+        harness.commit(publishes(
+            harness.now_ns,
+            (0..MESSAGES).map(|number| format!("a.{}.{number}", number % 30)),
+            "",
+        ));
+        let mut long_checks = 0;
+        for group in 0..30 {
+            let position = json!({"consumer_seq": 0, "stream_seq": MESSAGES - 30});
+            let state = json!({"delivered": position, "ack_floor": position});
+            harness.out.responses.clear();
+            let entry = harness.entry_for(json!({"set_state": {"name": format!("c{group}"), "state": state}}));
+            let before = harness.stream.store().work();
+            harness.commit(entry);
+            long_checks += u32::from(harness.stream.store().work() - before > MESSAGES * 6);
+        }
+        assert_eq!((long_checks, harness.stream.messages()), (1, 30), "{is_filtered}");
+    }
+}
+
+/// A replica that restarts between two positions no longer knows what it has checked.
+#[test]
+fn position_removes_the_same_messages_after_any_other_change() {
+    let set_state = |name: &str| {
+        let position = json!({"consumer_seq": 0, "stream_seq": 0});
+        json!({"set_state": {"name": name, "state": {"delivered": position, "ack_floor": position}}})
+    };
+    let restore_unneeded = |harness: &mut Harness| {
+        harness.stream.restore_messages(&[3, 0, 1, 0, 1, b'a', b'.', b'x', b'!'], &mut harness.out);
+        harness.run();
+    };
+    let mut harness = Harness::new(json!({"retention": "interest"}));
+    harness.add_consumer("c", "a.0.*", "explicit");
+    harness.command(set_state("c")).unwrap();
+    restore_unneeded(&mut harness);
+    assert_eq!(harness.stream.messages(), 1);
+    harness.command(set_state("c")).unwrap();
+    assert_eq!(harness.stream.messages(), 0);
+}
+
+#[test]
 fn deleted_interest_consumer_releases_what_it_was_sent_under_an_earlier_filter() {
     let mut harness = Harness::new(json!({"retention": "interest"}));
     harness.add_consumer("c", "a.0.*", "explicit");

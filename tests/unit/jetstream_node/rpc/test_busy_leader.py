@@ -1,0 +1,111 @@
+"""A step of a restore may take longer than the timeout of a call, while the leader says that it is busy."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from services.jetstream_node.api.handlers.backups import CONSUMERS_AT_ONCE, BackupHandlers
+from services.jetstream_node.backup.consumers import PositionStep
+from services.jetstream_node.rpc.messages import MarkEmptied, RestoreConsumer
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.transport.requester import Requester
+from services.shared.wire.internal_subjects import ClusterSubjects
+from services.shared.wire.jetstream_errors import ErrorCode
+
+GROUP, CALLER, LEADER = 7, 1, 2
+STEP = RestoreConsumer(PositionStep("C", {}))
+
+
+@asynccontextmanager
+async def call_peer(execute, *, leads_until_s=float("inf")):
+    """Yield an RPC client whose calls another node executes."""
+    begin = trio.current_time()
+    meta = SimpleNamespace(
+        machine=SimpleNamespace(
+            applied=1, by_group={GROUP: SimpleNamespace(peers=(2,), hosts=(2,), settled_peers=(2,))}
+        ),
+        wait_applied=AsyncMock(),
+    )
+    leaders = Mock(local_id=LEADER, wait_for_leader=AsyncMock(return_value=LEADER), has_left=lambda *_: False)
+    leaders.is_leader = lambda group: trio.current_time() - begin < leads_until_s
+
+    def send(messages):
+        server.on_message(SimpleNamespace(account=1, payload=messages[0].payload, reply=messages[0].reply))
+
+    requester = Requester(Mock(), publish=send)
+    publisher = SimpleNamespace(
+        system=1,
+        subjects=ClusterSubjects(cluster="C", domain=""),
+        publish=lambda _, subject, payload: requester.on_message(SimpleNamespace(subject=subject, payload=payload)),
+    )
+    file = SimpleNamespace(node_id=CALLER, meta_id=9)
+    server = RpcServer(SimpleNamespace(execute=execute), leaders, meta, Mock(), publisher, file, Mock())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(server.run)
+        yield PeerRpc(
+            Mock(leads=AsyncMock(return_value=False), leads_now=lambda group: False),
+            requester,
+            Mock(),
+            meta,
+            publisher,
+            file,
+        )
+        nursery.cancel_scope.cancel()
+
+
+def taking(seconds):
+    async def execute(*_):
+        with trio.move_on_after(seconds):
+            await trio.Event().wait()
+
+    return execute
+
+
+async def test_step_waits_for_a_busy_leader(autojump_clock):
+    async with call_peer(taking(60)) as rpc:
+        await rpc.call_leader(GROUP, STEP)
+    assert 60 <= trio.current_time() < 61
+
+
+async def test_step_fails_soon_after_the_leader_is_gone(autojump_clock):
+    async with call_peer(taking(60), leads_until_s=10) as rpc:
+        with pytest.raises(ApiError):
+            await rpc.call_leader(GROUP, STEP)
+    assert 10 < trio.current_time() <= 10 + TIMEOUT_S
+
+
+async def test_other_calls_keep_their_timeout(autojump_clock):
+    async with call_peer(taking(60)) as rpc:
+        with pytest.raises(ApiError):
+            await rpc.call_leader(GROUP, MarkEmptied())
+    assert trio.current_time() < 60
+
+
+async def test_consumers_are_restored_side_by_side_until_one_fails(autojump_clock):
+    executed = []
+
+    async def execute(group, call, data):
+        await taking(1)()
+        if call.step.name == "invalid":
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        executed.append(call.step)
+
+    def plan(names):
+        return ([PositionStep(name, {"part": part}) for part in ("first", "last")] for name in names)
+
+    names = [f"C{number}" for number in range(CONSUMERS_AT_ONCE * 2)]
+    async with call_peer(execute) as rpc:
+        handlers = BackupHandlers(None, None, rpc, None, None, None, None)
+        await handlers._run_phase(GROUP, plan(names))
+        assert trio.current_time() == 4
+        assert sorted(executed, key=lambda step: names.index(step.name)) == [
+            step for each in plan(names) for step in each
+        ]
+        with pytest.raises(ApiError) as raised:
+            await handlers._run_phase(GROUP, plan(["invalid", *names]))
+    assert (raised.value.err_code, trio.current_time()) == (ErrorCode.BAD_REQUEST, 5)
