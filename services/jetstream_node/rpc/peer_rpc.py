@@ -6,7 +6,7 @@ has. A request that arrives during an election waits for the new leader. A malfo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
@@ -41,6 +41,8 @@ from services.shared.wire.untrusted_json import InvalidJsonError, decode_json
 RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""
 RETRIES_MAX: Final = 3
+SERIES_AT_ONCE: Final = 32
+"""Calls that run at the same time share their round trips and fsyncs."""
 GATHER_TIMEOUT_S: Final = 4.0
 GATHER_RETRY_DELAYS_S: Final = (0.02, 0.05, 0.13)
 """A transfer leaves a group without a leader for a few milliseconds."""
@@ -86,6 +88,25 @@ class PeerRpc:
                 if error.err_code != ErrorCode.UNAVAILABLE or (was_local and is_local):
                     raise
         return await self._call_once(group, call, data, is_local=is_local)
+
+    async def call_side_by_side(self, group: int, series: Iterable[Iterable[Rpc[object]]]) -> None:
+        """Execute each series of calls in order, and several series at the same time. Raise the first ApiError."""
+        remaining, errors = iter(series), list[ApiError]()
+
+        async def work() -> None:
+            try:
+                for calls in remaining:
+                    for call in calls:
+                        await self.call_leader(group, call)
+            except ApiError as error:
+                errors.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(SERIES_AT_ONCE):
+                nursery.start_soon(work)
+        if errors:
+            raise errors[0]
 
     def _is_joining(self, group: int) -> bool:
         assignment = self._meta.machine.by_group.get(group)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import IO, Final
+from typing import IO
 
-import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -13,7 +12,7 @@ from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.backup.consumers import RestorePhase, decode_configs, plan_restore
+from services.jetstream_node.backup.consumers import decode_configs, plan_restore
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.meta.entries import RecordBackup
 from services.jetstream_node.rpc import messages
@@ -37,9 +36,6 @@ from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT, PARTS_FORMAT
 from services.shared.wire.times import SECOND_NS
-
-CONSUMERS_AT_ONCE: Final = 32
-"""How many consumers a restore works on. Their steps share the round trips and the fsyncs."""
 
 
 class BackupHandlers:
@@ -189,27 +185,8 @@ class BackupHandlers:
         configs = dict[str, ConsumerConfig]()
         await for_each_batch(list(backup.consumers.items()), lambda batch: configs.update(decode_configs(batch)))
         for phase in plan_restore(backup.consumers, configs, config, now=now):
-            await self._run_phase(stream.group, phase)
+            await self._rpc.call_side_by_side(stream.group, (map(messages.RestoreConsumer, steps) for steps in phase))
         await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
-
-    async def _run_phase(self, group: int, phase: RestorePhase) -> None:
-        """Have the stream's leader execute the steps. Raise the first ApiError."""
-        remaining, errors = iter(phase), list[ApiError]()
-
-        async def work() -> None:
-            try:
-                for steps in remaining:
-                    for step in steps:
-                        await self._rpc.call_leader(group, messages.RestoreConsumer(step))
-            except ApiError as error:
-                errors.append(error)
-                nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(CONSUMERS_AT_ONCE):
-                nursery.start_soon(work)
-        if errors:
-            raise errors[0]
 
     async def _fetch_usage(self, account: Account) -> dict[int, int]:
         """Return the stored bytes, by group, of the streams that share a limit with the account."""

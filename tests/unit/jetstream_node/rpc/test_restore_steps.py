@@ -1,4 +1,4 @@
-"""A step of a restore may take longer than the timeout of a call, while the leader says that it is busy."""
+"""The steps of a restore run side by side, and wait for as long as the leader says that it is busy."""
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -7,10 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from services.jetstream_node.api.handlers.backups import CONSUMERS_AT_ONCE, BackupHandlers
 from services.jetstream_node.backup.consumers import PositionStep
 from services.jetstream_node.rpc.messages import MarkEmptied, RestoreConsumer
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.rpc.peer_rpc import SERIES_AT_ONCE, PeerRpc
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.transport.requester import Requester
@@ -93,19 +92,18 @@ async def test_consumers_are_restored_side_by_side_until_one_fails(autojump_cloc
         await taking(1)()
         if call.step.name == "invalid":
             raise ApiError(ErrorCode.BAD_REQUEST)
-        executed.append(call.step)
+        executed.append(call)
 
     def plan(names):
-        return ([PositionStep(name, {"part": part}) for part in ("first", "last")] for name in names)
+        return ([RestoreConsumer(PositionStep(name, {"part": part})) for part in ("first", "last")] for name in names)
 
-    names = [f"C{number}" for number in range(CONSUMERS_AT_ONCE * 2)]
+    names = [f"C{number}" for number in range(SERIES_AT_ONCE * 2)]
     async with call_peer(execute) as rpc:
-        handlers = BackupHandlers(None, None, rpc, None, None, None, None)
-        await handlers._run_phase(GROUP, plan(names))
+        await rpc.call_side_by_side(GROUP, plan(names))
         assert trio.current_time() == 4
-        assert sorted(executed, key=lambda step: names.index(step.name)) == [
-            step for each in plan(names) for step in each
+        assert sorted(executed, key=lambda call: names.index(call.step.name)) == [
+            call for each in plan(names) for call in each
         ]
         with pytest.raises(ApiError) as raised:
-            await handlers._run_phase(GROUP, plan(["invalid", *names]))
+            await rpc.call_side_by_side(GROUP, plan(["invalid", *names]))
     assert (raised.value.err_code, trio.current_time()) == (ErrorCode.BAD_REQUEST, 5)
