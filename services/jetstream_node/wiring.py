@@ -26,6 +26,7 @@ from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handle
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.routing import RequestRouter
 from services.jetstream_node.api.serving.server import ApiServer
+from services.jetstream_node.backup.aborted_restores import RestoreWatch
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.cluster.account_loading import AccountLoading
 from services.jetstream_node.cluster.info import ClusterContext
@@ -226,7 +227,14 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         context=None if settings.standalone else context,
     )
     rpc_server = RpcServer(
-        RpcHandlers(registry, store, meta, info_builder), leaders, meta, reconciler, publisher, file, resources.log
+        RpcHandlers(registry, store, meta, info_builder),
+        leaders,
+        meta,
+        reconciler,
+        publisher,
+        file,
+        resources.log,
+        RestoreWatch(registry, leaders, publisher),
     )
     return Core(
         resources=resources,
@@ -265,7 +273,7 @@ def build_api(core: Core) -> Api:
     selector = PeerSelector(
         core.meta.machine, core.nodes, standalone=settings.standalone, unique_tag=settings.options.unique_tag
     )
-    assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise)
+    assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise, log)
     mover = StreamMover(assigner, core.meta.machine, selector, core.nodes, core.rpc, core.registry)
     capacity = Capacity(core.registry, settings)
     backups = BackupTransfers(
@@ -296,7 +304,7 @@ def build_api(core: Core) -> Api:
         ClusterHandlers(
             core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
         ),
-        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings, core.meta),
+        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
         ImportHandler(store, core.lifecycle, core.meta.machine, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),

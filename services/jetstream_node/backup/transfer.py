@@ -188,11 +188,16 @@ class BackupTransfers:
     # Restore.
 
     async def receive(
-        self, account: Account, name: str, on_received: Callable[[IO[bytes]], Awaitable[bytes]], *, client: ClientInfo
+        self,
+        account: Account,
+        name: str,
+        on_received: Callable[[IO[bytes], bytes], Awaitable[bytes]],
+        *,
+        client: ClientInfo,
     ) -> str:
         """Start receiving a backup and return the upload subject.
 
-        `on_received` restores it and returns the final response.
+        `on_received` gets the backup and the subject on which the client waits, and returns the final response.
         """
         token = generate_token(NUID_CHARS)
         subject = f"{_RESTORE_PREFIX}.{name}.{token}"
@@ -219,7 +224,7 @@ class BackupTransfers:
         subscriptions: list[Subscription],
         token: str,
         chunks: trio.MemoryReceiveChannel[Delivery],
-        on_received: Callable[[IO[bytes]], Awaitable[bytes]],
+        on_received: Callable[[IO[bytes], bytes], Awaitable[bytes]],
     ) -> int:
         """Spool chunks until the upload ends or times out. Return the number of bytes received."""
         account = subscriptions[0].account
@@ -237,7 +242,7 @@ class BackupTransfers:
                     self._publisher.publish(account, event.reply)
                 size = spool.tell()
                 spool.seek(0)
-                self._publisher.publish(account, event.reply, await on_received(spool))
+                self._publisher.publish(account, event.reply, await on_received(spool, event.reply))
                 return size
         except OSError as error:
             text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"

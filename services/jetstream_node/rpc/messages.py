@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 from msgspec import Raw, Struct, ValidationError, convert, field
 
+from services.jetstream_node.backup.aborted_restores import RestoreNotice
 from services.jetstream_node.backup.consumers import RestoreStep
 from services.jetstream_node.meta.entries import Barrier, CompleteMove, MetaEntry
 from services.jetstream_node.schema.config import StreamConsumerLimits
@@ -155,7 +156,9 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. Earlier releases ignore
     that field, so it comes with a call for no groups, to which they respond with an empty result. The same holds for
-    `wants_disk`, which asks for the `DiskSpace`. With `accepts_busy`, a leader says each second that it is still working.
+    `wants_disk`, which asks for the `DiskSpace`, and for `restore`.
+
+    With `accepts_busy`, a leader says each second that it is still working.
     """
 
     group: int | None = None
@@ -164,6 +167,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     hosts: list[int] = []
     totals_of: str | None = None
     wants_disk: bool = False
+    restore: RestoreNotice | None = None
     accepts_busy: bool = False
     meta_index: int = field(name="at")
     call: object = field(default=None, name="do")

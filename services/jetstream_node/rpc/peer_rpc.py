@@ -14,6 +14,7 @@ import trio
 from msgspec import Raw
 from msgspec.structs import replace
 
+from services.jetstream_node.backup.aborted_restores import RestoreNotice
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.rpc.messages import (
@@ -183,6 +184,10 @@ class PeerRpc:
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), wants_disk=True))
         disks = [await self._server.measure_disk(), *decode_results(responses, DiskSpace)]
         return {disk.node_id: disk.free_bytes for disk in disks if disk}
+
+    async def announce_restore(self, notice: RestoreNotice) -> None:
+        """Tell the reachable peers whom to answer if this node does not finish a restore."""
+        await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), restore=notice))
 
     async def _gather(self, request: RpcRequest) -> list[bytes]:
         return await self._request(

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 import trio
 from msgspec import Raw
 
+from services.jetstream_node.backup.aborted_restores import RestoreNotice, RestoreWatch
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.handlers import RpcHandlers
@@ -52,7 +53,9 @@ class RpcServer:
         publisher: Publisher,
         file: NodeFile,
         log: Logger,
+        restores: RestoreWatch,
     ) -> None:
+        self._restores = restores
         self._handlers = handlers
         self._leaders = leaders
         self._meta = meta
@@ -128,9 +131,15 @@ class RpcServer:
             return self._report_totals(request.totals_of)
         if request.wants_disk:
             return self._succeed(await self.measure_disk())
+        if request.restore is not None:
+            self._nursery.start_soon(self._follow_restore, request.restore)
         if request.groups is not None:
             return self._succeed(await self.execute_on_led_groups(request.groups, decode_peer_call(request.call)))
         return None if request.group is None else await self._call(request.group, request, data)
+
+    async def _follow_restore(self, notice: RestoreNotice) -> None:
+        with Boundary(self._log, "a restore on another JetStream node"):
+            await self._restores.follow(notice)
 
     async def measure_disk(self) -> DiskSpace | None:
         free_bytes = await self._handlers.measure_free_bytes()

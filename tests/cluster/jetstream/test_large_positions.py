@@ -40,12 +40,16 @@ def encode_archive(consumers, subjects):
     return S2Session("s2_fast").compress(b"".join([MAGIC, encode_entry(STATE, bounds), *heads, *messages, END]))
 
 
-async def restore(js, archive):
+async def upload_archive(js, archive):
     config = {"name": "S", "subjects": ["S.>"], "num_replicas": 3, "retention": "interest"}
     upload = (await js.api("STREAM.RESTORE.S", config=config, state={}))["deliver_subject"]
     for start in range(0, len(archive), CHUNK_BYTES):
         assert (await js.request(upload, archive[start : start + CHUNK_BYTES])).payload == b""
     await js.send(upload)
+
+
+async def restore(js, archive):
+    await upload_archive(js, archive)
     return (await js.client.expect_message(within_s=90)).json()
 
 

@@ -12,6 +12,7 @@ from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
 from services.jetstream_node.backup.consumers import decode_configs, plan_restore
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.meta.entries import RecordBackup
@@ -33,6 +34,7 @@ from services.shared.engine import queries
 from services.shared.engine.queries import StreamState
 from services.shared.process.batches import for_each_batch
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import BACKUP_TIMES_FORMAT, PARTS_FORMAT
 from services.shared.wire.times import SECOND_NS
@@ -50,6 +52,7 @@ class BackupHandlers:
         capacity: Capacity,
         settings: NodeSettings,
         meta: MetaStore,
+        log: Logger,
     ) -> None:
         self._store = store
         self._assigner = assigner
@@ -58,6 +61,7 @@ class BackupHandlers:
         self._capacity = capacity
         self._settings = settings
         self._meta = meta
+        self._log = log
 
     async def list_accounts(self, request: Request) -> BackupAccounts:
         """Tell the sender which accounts it reaches, which a domain or an import can hide. Record their backups."""
@@ -115,10 +119,14 @@ class BackupHandlers:
         validation.check_name(config, name)
         self._validate(account, config)
 
-        async def on_received(spool: IO[bytes]) -> bytes:
-            return await self._restore_stream(
-                account, config, spool, state=params.state, now=request.now, reply=request.reply
-            )
+        async def on_received(spool: IO[bytes], final_reply: bytes) -> bytes:
+            try:
+                stream = await self._create_stream(account, config, now=request.now, reply=request.reply)
+                await self._fill_stream(account, stream, spool, state=params.state, now=request.now, reply=final_reply)
+                info = await self._assigner.finish_create(account, stream, now=request.now, is_restored=True)
+            except ApiError as error:
+                return encode_typed("stream_create", Failure(error.info))
+            return encode_typed("stream_create", info)
 
         client = parse_client(request.headers, account=account.name)
         return RestoreStarted(await self._backups.receive(account, config.name, on_received, client=client))
@@ -133,29 +141,38 @@ class BackupHandlers:
         validation.check_subject_overlap(config, account.overlap_candidates(config))
         return config
 
-    async def _restore_stream(
-        self, account: Account, config: StreamConfig, spool: IO[bytes], *, state: object, now: str, reply: bytes
-    ) -> bytes:
-        """Create a stream from an uploaded backup and return the response to the final chunk."""
+    async def _create_stream(self, account: Account, config: StreamConfig, *, now: str, reply: bytes) -> Stream:
+        async with self._assigner.lock.hold():
+            # Streams and limits may have changed during the upload.
+            config = self._validate(account, config)
+            stream = await self._assigner.create(
+                account, config, created=now, restoring=self._store.incarnation, reply=reply
+            )
+            self._assigner.restoring.add(stream.group)
+        return stream
+
+    async def _fill_stream(
+        self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str, reply: bytes
+    ) -> None:
+        """Restore a backup for the client that waits on `reply`. On failure, delete the stream and raise ApiError."""
+        is_loaded = False
         try:
-            async with self._assigner.lock.hold():
-                # Streams and limits may have changed during the upload.
-                config = self._validate(account, config)
-                stream = await self._assigner.create(
-                    account, config, created=now, restoring=self._store.incarnation, reply=reply
-                )
-            try:
-                await self._load_backup(account, stream, spool, state=state, now=now)
-                await self._assigner.finish_restore(account, stream)
-            except ApiError:
+            await self._rpc.announce_restore(RestoreNotice(stream.group, reply.decode(errors="replace")))
+            await self._load_backup(account, stream, spool, state=state, now=now)
+            is_loaded = True
+            await self._assigner.finish_restore(account, stream)
+        except ApiError as cause:
+            # The entry that completes the restore may still be committed.
+            error = build_abort_error() if cause.err_code == ErrorCode.UNAVAILABLE and not is_loaded else cause
+            self._log.warn(f"JetStream cannot restore stream '{account.name} > {stream.name}': {error.description}")
+            self._assigner.restoring.discard(stream.group)
+            with suppress(ApiError):  # the next meta leader deletes it
                 async with self._assigner.lock.hold():
                     if account.streams.get(stream.name) is stream:
                         await self._assigner.delete(account, stream)
-                raise
-            info = await self._assigner.finish_create(account, stream, now=now, is_restored=True)
-        except ApiError as error:
-            return encode_typed("stream_create", Failure(error.info))
-        return encode_typed("stream_create", info)
+            raise error from None
+        finally:
+            self._assigner.restoring.discard(stream.group)
 
     async def _load_backup(
         self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str

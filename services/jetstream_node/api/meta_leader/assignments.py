@@ -28,6 +28,7 @@ from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
 from services.shared.engine.operations import META
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
 
@@ -57,6 +58,7 @@ class StreamAssigner:
         registry: Registry,
         leaders: LeaderTracker,
         advise: Callable[[int, Advisory], None],
+        log: Logger,
     ) -> None:
         self._meta = meta
         self._selector = selector
@@ -64,7 +66,10 @@ class StreamAssigner:
         self._registry = registry
         self._leaders = leaders
         self._advise = advise
+        self._log = log
         self.lock: Final = AssignmentLock()
+        self.restoring: Final[set[int]] = set()
+        """The groups into which this process is restoring a backup."""
 
     async def create(
         self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
@@ -217,8 +222,17 @@ class StreamAssigner:
             raise unavailable("the change is recorded, and the stream's leader is still applying it")
         return info
 
-    async def abort_stale_restores(self, incarnation: int) -> None:
-        """Delete streams that another incarnation was restoring when it exited or lost meta leadership."""
+    async def abort_stale_restores(self) -> None:
+        """Delete the streams whose restore has ended without success, while its node could not delete them."""
         for account, stream in list(self._registry.by_group.values()):
-            if stream.assignment.restorer not in (0, incarnation):
-                await self.delete(account, stream)
+            if stream.assignment.restorer:
+                async with self.lock.hold():
+                    await self._abort_restore(account, stream)
+
+    async def _abort_restore(self, account: Account, stream: Stream) -> None:
+        is_unfinished = account.streams.get(stream.name) is stream and stream.assignment.restorer
+        if is_unfinished and stream.group not in self.restoring:
+            await self.delete(account, stream)
+            self._log.warn(
+                f"JetStream has deleted stream '{account.name} > {stream.name}', whose restore was interrupted"
+            )

@@ -49,7 +49,7 @@ class MetaLeaderTasks:
 
     async def take_over(self) -> None:
         """Finish the previous meta leader's work and announce the election."""
-        await self._assigner.abort_stale_restores(self._store.incarnation)
+        await self._assigner.abort_stale_restores()
         for node_id in list(self._machine.removed):
             await self._mover.replace_removed(node_id, now=rfc3339(time.time_ns()))
         if self._context is not None and self._publisher.system is not None:

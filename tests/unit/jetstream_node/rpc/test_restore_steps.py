@@ -43,7 +43,7 @@ async def call_peer(execute, *, leads_until_s=float("inf")):
         publish=lambda _, subject, payload: requester.on_message(SimpleNamespace(subject=subject, payload=payload)),
     )
     file = SimpleNamespace(node_id=CALLER, meta_id=9)
-    server = RpcServer(SimpleNamespace(execute=execute), leaders, meta, Mock(), publisher, file, Mock())
+    server = RpcServer(SimpleNamespace(execute=execute), leaders, meta, Mock(), publisher, file, Mock(), Mock())
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         yield PeerRpc(

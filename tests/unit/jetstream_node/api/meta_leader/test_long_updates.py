@@ -25,7 +25,7 @@ async def fetch_info(clock, *, applied_at_s, has_leader=True, attempt_s=4):
             return has_leader or await trio.Event().wait()
 
     rpc = BusyLeader(*[None] * 6)
-    return await StreamAssigner(None, None, rpc, None, None, None).fetch_updated_info(STREAM, now="t")
+    return await StreamAssigner(None, None, rpc, None, None, None, None).fetch_updated_info(STREAM, now="t")
 
 
 async def test_response_waits_for_the_leader(autojump_clock):
