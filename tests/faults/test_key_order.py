@@ -109,13 +109,15 @@ async def test_key_order_holds_across_naks_and_leader_kills(tmp_path: Path) -> N
                 due = kill * MESSAGES // (KILLS + 1)
                 await eventually(lambda due=due: ledger.total >= due, within_s=WAIT_S, what=f"{due} messages")
                 await kill_jetstream_role(cluster, await cluster.wait_for_new_leader("JOBS", via="n1", excluding=("",)))
-            # The work queue keeps exactly the messages of the stuck key.
-            await js.wait_for_messages("JOBS", STUCK_BACKLOG, within_s=WAIT_S)
+            # The first connection has answered no ping meanwhile, so on a slow machine the server has closed it.
+            async with cluster.client("n1") as later:
+                # The work queue keeps exactly the messages of the stuck key.
+                await later.wait_for_messages("JOBS", STUCK_BACKLOG, within_s=WAIT_S)
+                info = await call(later, "CONSUMER.INFO.JOBS.C")
             workers.cancel_scope.cancel()
         print(
             f"{ledger.total} messages on {KEYS} keys in {trio.current_time() - begin_s:.0f} s, {KILLS} kills, "
             f"{ledger.naks} NAKs, {ledger.repeats} repeats, {STUCK_BACKLOG} messages on the stuck key"
         )
         assert ledger.processed == [*counts[:KEYS], 0]
-        info = await call(js, "CONSUMER.INFO.JOBS.C")
         assert (info["num_ack_pending"], info["num_pending"]) == (1, STUCK_BACKLOG - 1)
