@@ -1,4 +1,4 @@
-"""Answers the client of a restore whose node is gone. It would otherwise wait for an hour."""
+"""Answers the client of a restore if the meta leader that ran it has failed. No other node would know whom to answer."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ NUID_CHARS: Final = 22
 LIVENESS_CHECK_S: Final = 0.2
 """Interval between checks that the remaining responders are still online."""
 BUSY: Final = b"busy"
-"""A responder sends this while it works on a long request. It is no response, and restarts the timeout."""
+"""A responder sends this while it works on a long request. It restarts the timeout and does not count as a response."""
 
 
 class Requester:

@@ -54,7 +54,7 @@ pub(crate) struct BlockFiles {
     presence: Presence,
     /// The creation of the directory on another thread.
     creation: Pending<Result<(), StorageError>>,
-    /// That has failed, so the next write tries again and reports the error.
+    /// The other thread could not create the directory, so the next write tries again and reports the error.
     has_failed_creation: bool,
     /// Erased ranges that the next `sync` writes, because that takes a journal in an authenticated file, and a copy of a
     /// file that has another name.

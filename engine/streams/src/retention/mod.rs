@@ -39,7 +39,7 @@ pub(crate) struct Contents<B: BlockStorage> {
     /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
     removals: VecDeque<Removal>,
-    /// It only saves work, so a checkpoint does not have it.
+    /// The result of the last retention check. It only saves work, so a checkpoint does not store it.
     checked: Option<policy::Checked>,
     /// The work of one step of the consumers.
     step_work: u64,

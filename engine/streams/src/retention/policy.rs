@@ -58,7 +58,7 @@ impl Needed {
     }
 }
 
-/// The messages that an interest stream has checked and kept, while no consumer can have stopped needing one of them.
+/// A range in which an interest stream has found every message to be needed. It is dropped when that may have changed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Checked {
     from: u64,
@@ -169,7 +169,8 @@ impl<B: BlockStorage> Contents<B> {
         self.removals.push_back(Removal::Released(Release::Matches { filter: Box::new(filter), seqs, checks_left }));
     }
 
-    /// Like `release_needed` for all messages starting at `from`, after a consumer that `needed` some was given a position.
+    /// Like `release_needed` for all messages starting at `from`, after a consumer's position was set. `needed` is what
+    /// that consumer needed before.
     ///
     /// A restore does that for each consumer. After the first check, it is enough to look at the messages of that one.
     pub(crate) fn release_after_positioning(&mut self, from: u64, needed: Needed, ctx: &StreamContext<'_>) {

@@ -210,9 +210,8 @@ fn restore_of_an_interest_stream_checks_all_messages_only_once() {
     }
 }
 
-/// A replica that restarts between two positions no longer knows what it has checked.
 #[test]
-fn position_removes_the_same_messages_after_any_other_change() {
+fn position_also_checks_the_messages_restored_since_the_last_one() {
     let set_state = |name: &str| {
         let position = json!({"consumer_seq": 0, "stream_seq": 0});
         json!({"set_state": {"name": name, "state": {"delivered": position, "ack_floor": position}}})
