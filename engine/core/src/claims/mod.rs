@@ -39,17 +39,47 @@ pub(crate) struct Suspension {
     awaits_api_claim: bool,
 }
 
+#[derive(Debug)]
+struct ApiClaim {
+    sub: u32,
+    holder: Holder,
+}
+
+/// The claims of a group's API requests. There is usually one, but a silent node's claim stays beside its successor's.
+#[derive(Debug, Default)]
+struct ApiClaims(Vec<ApiClaim>);
+
+impl ApiClaims {
+    fn insert(&mut self, sub: u32, holder: Holder) {
+        self.remove(sub);
+        self.0.reserve_exact(1);
+        self.0.insert(self.0.partition_point(|claim| claim.sub < sub), ApiClaim { sub, holder });
+    }
+
+    /// Returns whether the subscription was such a claim.
+    fn remove(&mut self, sub: u32) -> bool {
+        self.0.iter().position(|claim| claim.sub == sub).map(|at| self.0.remove(at)).is_some()
+    }
+
+    fn holders(&self) -> impl Iterator<Item = Holder> + '_ {
+        self.0.iter().map(|claim| claim.holder)
+    }
+
+    fn newest(&self) -> Option<Holder> {
+        self.holders().max_by_key(|holder| holder.claim.term)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Group {
     /// The subscriptions that are claims.
     subs: BTreeSet<u32>,
-    /// The claims of API requests by subscription. A silent node's claim stays beside its successor's.
-    api: BTreeMap<u32, Holder>,
+    api: ApiClaims,
     /// The group's key in `Claims::by_api_subject`.
     api_subject: Option<Box<[u8]>>,
     /// The holder of the latest claim, which may have been suspended since.
     latest: Option<Holder>,
-    suspension: Option<Suspension>,
+    suspension: Option<Box<Suspension>>,
     /// The stream was deleted, so a suspension that arrives before this time is late.
     deleted_until_ns: Option<u64>,
     waiting: WaitQueue,
@@ -132,9 +162,8 @@ impl Claims {
     pub(crate) fn remove(&mut self, sub: u32, key: GroupKey) {
         let Some(group) = self.groups.get_mut(&key) else { return };
         group.subs.remove(&sub);
-        if group.api.remove(&sub).is_some() && group.suspension.is_none() {
-            let newest = group.api.values().copied().max_by_key(|holder| holder.claim.term);
-            group.latest = newest.or(group.latest);
+        if group.api.remove(sub) && group.suspension.is_none() {
+            group.latest = group.api.newest().or(group.latest);
         }
         self.tidy(key);
     }
@@ -168,10 +197,10 @@ impl Claims {
         }
         // The claims of one node arrive over several routes.
         let earlier = group.suspension.take();
-        let awaits_api_claim = group.api.values().any(|holder| holder.slot == former.slot)
+        let awaits_api_claim = group.api.holders().any(|holder| holder.slot == former.slot)
             || earlier.as_ref().is_some_and(|earlier| earlier.awaits_api_claim);
         let placeholders = earlier.map(|earlier| earlier.placeholders).unwrap_or_default();
-        group.suspension = Some(Suspension { former, until_ns: None, placeholders, awaits_api_claim });
+        group.suspension = Some(Box::new(Suspension { former, until_ns: None, placeholders, awaits_api_claim }));
         self.unsettled.insert(key);
         true
     }
@@ -184,7 +213,7 @@ impl Claims {
     }
 
     pub(crate) fn suspension(&self, key: GroupKey) -> Option<&Suspension> {
-        self.groups.get(&key)?.suspension.as_ref()
+        self.groups.get(&key)?.suspension.as_deref()
     }
 
     pub(crate) fn latest(&self, key: GroupKey) -> Option<Holder> {
@@ -197,7 +226,7 @@ impl Claims {
         if group.suspension.as_ref().is_some_and(|suspension| suspension.awaits_api_claim) {
             return Some(Leader::Awaited(key));
         }
-        group.api.values().copied().max_by_key(|holder| holder.claim.term).filter(is_usable).map(Leader::Behind)
+        group.api.newest().filter(is_usable).map(Leader::Behind)
     }
 
     /// Like `leader`, for the group that claims API requests on this subject.
@@ -233,7 +262,7 @@ impl Claims {
     pub(crate) fn has_unforwarded(&self) -> bool {
         let is_local = |suspension: &Suspension| suspension.former.kind == ConnKind::JetStream;
         let mut groups = self.unsettled.iter().filter_map(|key| self.groups.get(key));
-        self.waiting_bytes > 0 || groups.any(|group| group.suspension.as_ref().is_some_and(is_local))
+        self.waiting_bytes > 0 || groups.any(|group| group.suspension.as_deref().is_some_and(is_local))
     }
 
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
@@ -246,10 +275,10 @@ impl Claims {
         let (mut expired, mut settled) = (Released::default(), Vec::new());
         for key in &self.unsettled {
             let Some(group) = self.groups.get_mut(key) else { continue };
-            let has_ended = |each: &mut Suspension| *each.until_ns.get_or_insert(now_ns + SUSPENSION_NS) <= now_ns;
+            let has_ended = |each: &mut Box<Suspension>| *each.until_ns.get_or_insert(now_ns + SUSPENSION_NS) <= now_ns;
             if let Some(suspension) = group.suspension.take_if(has_ended) {
                 expired.placeholders.extend(suspension.placeholders.into_values().flatten());
-                group.latest = group.api.values().copied().max_by_key(|holder| holder.claim.term);
+                group.latest = group.api.newest();
             }
             group.deleted_until_ns.take_if(|until_ns| *until_ns <= now_ns);
             expired.messages.extend(group.waiting.take_expired(&mut self.waiting_bytes, now_ns));

@@ -219,6 +219,7 @@ impl LeaderState {
         self.followers.retain(|progress| members.contains(progress.peer));
         for peer in members.all().filter(|peer| *peer != me) {
             if self.progress_mut(peer).is_none() {
+                self.followers.reserve_exact(1);
                 self.followers.push(Progress::new(peer, last, now_ns));
             }
         }
