@@ -17,6 +17,8 @@ use natsfleet_streams::api::Command;
 const DIRECT_GET_TOKENS: usize = 5;
 /// For more gets than this, one question to the leader costs less than searching the log for each.
 const EXAMINED_GETS_MAX: usize = 16;
+/// Target entry size. Further batches start a new entry, because growing a large one would copy it.
+const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// An open stream and its pending log entries.
 pub(crate) struct Replica {
@@ -185,6 +187,10 @@ impl Replica {
             entry.set_time(now_ns);
         }
         self.entry.get_or_insert_with(start)
+    }
+
+    pub(crate) fn is_entry_full(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.len() > ENTRY_BYTES_MAX)
     }
 
     /// Completes and queues the entry under construction, unless it is empty.

@@ -41,9 +41,6 @@ use crate::storage::wal::Raft;
 
 /// The streams and consumers that one step of the survey visits.
 const SURVEY_VISITS: usize = 4096;
-/// Target entry size. Further batches start a new entry, because growing a large one would copy it.
-const ENTRY_BYTES_MAX: usize = 256 << 10;
-
 /// An entry that nobody waits for is proposed when it has this size.
 const DELAYED_BYTES_MAX: usize = 48 << 10;
 /// The work that the streams of one iteration share when they apply entries. It is less than a step, because a replicated
@@ -352,7 +349,7 @@ impl Replicas {
         let entry = replica.open_entry(self.now_ns, || self.buffer_pool.new_entry(batch.len(), self.now_ns));
         entry.push_records(&prepared.unwrap_or_default());
         entry.push_publishes(batch);
-        entry.len() > ENTRY_BYTES_MAX
+        replica.is_entry_full()
     }
 
     /// Passes acks, pull requests and other messages that are not publishes to the stream in `tag`.

@@ -8,6 +8,7 @@ use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind, Storage};
 
 use crate::replicas::quotas::Writer;
+use crate::replicas::replica::Replica;
 use crate::storage::reserve::DISK_FULL;
 use crate::worker::StreamWorker;
 
@@ -106,7 +107,7 @@ impl StreamWorker {
         let _step = Activity::Publish.enter_for(tag >> stream_input::KIND_BITS);
         let group = tag >> stream_input::KIND_BITS;
         let Some(error) = self.check_publish(group, batch.len() as u64) else {
-            return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
+            return self.propose_sourced(tag, batch);
         };
         // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
         let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
@@ -115,8 +116,18 @@ impl StreamWorker {
         let end =
             ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
         let (admitted, rejected) = batch.split_at(end);
-        self.replicas.handle_inbound(InboundKind::Sourced, tag, admitted);
+        self.propose_sourced(tag, admitted);
         self.replicas.reject_sourced(group, rejected, &error);
+    }
+
+    /// The origin sends a whole flow control window at once. As one entry, that would hold up the other streams' entries on
+    /// the way to the followers.
+    fn propose_sourced(&mut self, tag: u32, batch: &[u8]) {
+        let group = tag >> stream_input::KIND_BITS;
+        self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
+        if self.replicas.get(group).is_some_and(Replica::is_entry_full) {
+            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        }
     }
 
     pub(super) fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {

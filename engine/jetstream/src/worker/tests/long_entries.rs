@@ -224,3 +224,30 @@ fn step_down_waits_for_the_response_to_a_purge_of_several_seconds() {
     assert!(cluster.reply_to(old, 8).is_some());
     cluster.wait_for("the transfer", |cluster| cluster.leader(GROUP) != old);
 }
+
+#[test]
+fn burst_from_an_origin_is_proposed_in_entries_of_ordinary_size() {
+    const COUNT: u64 = 400;
+    let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","mirror":{"name":"O"}}"#);
+    let leader = cluster.leader(GROUP);
+    let query = serde_json::from_str(r#"{"sources":{}}"#).unwrap();
+    cluster.worker(leader).execute(Request::Query { group: GROUP, query, id: 7 });
+    cluster.wait_for("the source", |cluster| cluster.reply_to(leader, 7).is_some());
+    let Some(Reply::Query(QueryReply::Sources(sources))) = cluster.reply_to(leader, 7) else { panic!("no sources") };
+    let attach =
+        format!(r#"{{"key":{},"deliver":"$JS.M.x","identity":"i","label":"O","takes_acks":false}}"#, sources[0].key);
+    cluster.worker(leader).submit_command(&format!(r#"{{"attach_source":{attach}}}"#), 8);
+    cluster.wait_for("the attachment", |cluster| cluster.reply_to(leader, 8).is_some());
+    let applied = |cluster: &mut Cluster| cluster.worker(leader).replicas.get(GROUP).unwrap().stream().applied();
+    let before = applied(&mut cluster);
+    for seq in 1..=COUNT {
+        let (reply, mut bytes) = (format!("$JS.ACK.O.h.1.{seq}.{seq}.{seq}.0@s"), Vec::new());
+        let tag = GROUP << KIND_BITS | InboundKind::Sourced as u32;
+        Record { tag, subject: b"$JS.M.x", reply: reply.as_bytes(), headers: b"", payload: &[0; 10_000] }
+            .push(&mut bytes);
+        cluster.member(leader).exchange.push_incoming(bytes, 0);
+    }
+    cluster.wait_for("the messages", |cluster| cluster.messages(leader) == COUNT);
+    let entries = applied(&mut cluster) - before;
+    assert!((14..20).contains(&entries), "4 MB took {entries} entries");
+}
