@@ -7,6 +7,7 @@ mod ack;
 mod dead_letter;
 mod deliver;
 mod dispatch;
+mod displaced_blocks;
 mod early;
 mod gap;
 mod handlers;
@@ -373,17 +374,23 @@ impl Consumer {
 
     /// Handles removal of a matching message. Returns its consumer sequence and delivery count if it was pending.
     pub(crate) fn on_removed(&mut self, seq: u64) -> Option<(u64, u32)> {
-        self.tally.on_removed(seq);
-        if self.position.is_undelivered(seq) {
-            if let Some(num_pending) = &mut self.leader.num_pending {
-                *num_pending = num_pending.saturating_sub(1);
-            }
-        }
+        self.uncount(seq, 1);
         self.leader.lost_pending |= self.position.exhausted.contains(&seq);
         let entry = self.position.on_removed(seq)?;
         self.leader.lost_pending = true;
         self.release_key(seq);
         Some((entry.consumer_seq, entry.deliveries()))
+    }
+
+    /// Stops counting `count` removed messages that are in the same state as `seq`.
+    #[inline]
+    fn uncount(&mut self, seq: u64, count: u64) {
+        self.tally.on_removed_from(seq, count);
+        if self.position.is_undelivered(seq) {
+            if let Some(num_pending) = &mut self.leader.num_pending {
+                *num_pending = num_pending.saturating_sub(count);
+            }
+        }
     }
 
     /// Notes, before `on_removed`, that a message gives way to a later one on its subject.

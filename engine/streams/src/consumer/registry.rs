@@ -28,7 +28,7 @@ const CHECKPOINT_BYTES_EACH: u64 = 384;
 /// All consumers of one stream.
 #[derive(Debug)]
 pub(crate) struct Consumers {
-    list: ConsumerTable,
+    pub(super) list: ConsumerTable,
     next_number: u32,
     /// So many consumers are early. They have the numbers from `next_number` on.
     early_count: u32,

@@ -88,15 +88,15 @@ impl Dated {
 }
 
 impl Consumer {
-    /// Notes, before `on_removed`, that a limit of the stream removes a message. Old messages that go before a new
-    /// consumer could read them are no loss.
+    /// Notes, before `on_removed`, that a limit of the stream removes `count` messages that are in the same state as
+    /// `seq`. Old messages that go before a new consumer could read them are no loss.
     #[inline]
-    pub(crate) fn on_displaced(&mut self, seq: u64, now_ns: i64) {
+    pub(crate) fn on_displaced(&mut self, seq: u64, count: u64, now_ns: i64) {
         let is_expected = seq > self.replay_to || now_ns - self.leader.activity.led_since_ns > PULL_GAP_NS;
         let is_unfinished = || {
             self.position.is_undelivered(seq) || self.position.pending.get(seq).is_some_and(|entry| !entry.ack_proposed)
         };
-        self.leader.losses.overtaken += u64::from(is_expected && is_unfinished());
+        self.leader.losses.overtaken += if is_expected && is_unfinished() { count } else { 0 };
     }
 
     /// Returns the losses since the last call, unless there were none or the consumer is abandoned.

@@ -205,6 +205,12 @@ pub(crate) fn parse_ttl_as(ttl: &[u8], format: Format) -> Option<Ttl> {
     (seconds > 0).then(|| Ttl::After(seconds.saturating_mul(SECOND_NS)))
 }
 
+/// Returns false only if a header block has no `Nats-TTL`. This is much cheaper than parsing the block.
+#[inline]
+pub(crate) fn may_have_ttl(headers: &[u8]) -> bool {
+    !headers.is_empty() && memchr::memchr_iter(b'L', headers).any(|at| headers[..at].ends_with(b"Nats-TT"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,6 +54,10 @@ impl Expiry {
         Ok(())
     }
 
+    pub(super) fn has_deadline_before(&self, seq: u64) -> bool {
+        self.deadlines.lowest_seq().is_some_and(|lowest| lowest < seq)
+    }
+
     pub(super) fn has_deadline(&self, deadline_ns: i64, seq: u64) -> bool {
         self.deadlines.time_of(seq) == Some(deadline_ns)
     }

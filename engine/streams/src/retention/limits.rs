@@ -7,7 +7,7 @@ use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::{Format, Rule};
-use crate::store::{BlockStorage, Halt, Step, Unfinished, MESSAGE_WORK};
+use crate::store::{BlockStorage, FirstBlock, Halt, Step, Unfinished, MESSAGE_WORK};
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.
@@ -19,7 +19,7 @@ impl<B: BlockStorage> Contents<B> {
         }
         if ctx.config.discard == Discard::Old {
             // The size of one message bounds what it displaces.
-            let _finished = self.enforce_totals(Step::UNLIMITED, ctx);
+            while self.displace_oldest(Step::UNLIMITED, ctx).is_ok_and(|is_removed| is_removed) {}
         }
     }
 
@@ -36,25 +36,68 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
-    #[inline]
+    /// Removes the oldest messages until the lowered limits on their number and size hold.
     pub(super) fn enforce_totals(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<(), Unfinished> {
-        let (messages_max, bytes_max) = (ctx.config.max_msgs, ctx.config.max_bytes);
-        if messages_max <= 0 && bytes_max <= 0 {
-            return Ok(());
-        }
         loop {
-            let totals = self.store.totals();
-            let fits = (messages_max <= 0 || totals.messages as i64 <= messages_max)
-                && (bytes_max <= 0 || totals.bytes as i64 <= bytes_max);
-            if fits {
-                return Ok(());
-            }
-            self.store.await_index_of(totals.first_seq, step)?;
-            if !self.remove_for(totals.first_seq, Cause::Displaced, ctx) {
+            let (totals, config) = (self.store.totals(), ctx.config);
+            let is_full_without = |block: &FirstBlock| {
+                (1..=(totals.messages - block.messages) as i64).contains(&config.max_msgs)
+                    || (1..=totals.bytes.saturating_sub(block.bytes) as i64).contains(&config.max_bytes)
+            };
+            let block = self.store.first_block().filter(is_full_without);
+            if !self.displace_block(block, step, ctx)? && !self.displace_oldest(step, ctx)? {
                 return Ok(());
             }
             self.store.check_step(step)?;
         }
+    }
+
+    /// Removes the oldest message if the stream has too many messages or bytes. Returns whether it did.
+    #[inline]
+    fn displace_oldest(&mut self, step: Step, ctx: &mut StreamContext<'_>) -> Result<bool, Unfinished> {
+        let totals = self.store.totals();
+        if !(1..totals.messages as i64).contains(&ctx.config.max_msgs)
+            && !(1..totals.bytes as i64).contains(&ctx.config.max_bytes)
+        {
+            return Ok(false);
+        }
+        self.store.await_index_of(totals.first_seq, step)?;
+        Ok(self.remove_for(totals.first_seq, Cause::Displaced, ctx))
+    }
+
+    /// Removes the first block at once, if one is given and the result equals that of removing its messages singly.
+    #[inline]
+    fn displace_block(
+        &mut self,
+        block: Option<FirstBlock>,
+        step: Step,
+        ctx: &StreamContext<'_>,
+    ) -> Result<bool, Unfinished> {
+        let Some(block) = block else { return Ok(false) };
+        let has_timers =
+            self.expiry.has_deadline_before(block.seqs.end) || self.schedules.has_any_before(block.seqs.end);
+        let is_removed = self.store.remove_first_block(step, |subjects| {
+            !has_timers && self.consumers.on_block_displaced(&block, &subjects, ctx)
+        })?;
+        if is_removed && self.consumers.len() == 0 {
+            self.count_unclaimed(block.messages, ctx);
+        }
+        Ok(is_removed)
+    }
+
+    /// Returns the first block if all of its messages have reached `max_age`, and none is exempt or leaves a marker.
+    #[inline]
+    fn expired_block(
+        &mut self,
+        oldest: u64,
+        step: Step,
+        ctx: &StreamContext<'_>,
+    ) -> Result<Option<FirstBlock>, Unfinished> {
+        let is_plain = oldest == self.store.totals().first_seq && ctx.marker_ttl_ns() <= 0;
+        let time_ns = ctx.time_ns.saturating_sub(ctx.config.max_age);
+        let block = self.store.first_block().filter(|block| is_plain && block.next_time_ns <= time_ns);
+        let Some(block) = block else { return Ok(None) };
+        Ok(self.store.is_first_block_older(time_ns, step)?.then_some(block))
     }
 
     /// Removes all but the newest `count` messages of a subject, after the queued removals.
@@ -102,6 +145,10 @@ impl<B: BlockStorage> Contents<B> {
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }
         while let Some(seq) = self.expiry.next_too_old(&mut self.store, step, ctx)? {
+            let block = self.expired_block(seq, step, ctx)?;
+            if self.displace_block(block, step, ctx)? {
+                continue;
+            }
             let marked = self.subject_to_mark(seq, step, ctx)?;
             self.expire_one(seq, marked, ctx, &mut store_marker);
         }

@@ -303,13 +303,18 @@ impl<B: BlockStorage> Contents<B> {
         self.remove(seq, DELETED, ctx)
     }
 
+    /// Counts the messages that a limit has removed from a stream without consumers.
+    fn count_unclaimed(&mut self, displaced: u64, ctx: &StreamContext<'_>) {
+        if ctx.config.retention == Retention::WorkQueue && ctx.is_leader {
+            self.unclaimed_losses += displaced;
+        }
+    }
+
     fn notify_removed(&mut self, seq: u64, id: SubjectId, (reason, cause): (&str, Cause), ctx: &mut StreamContext<'_>) {
         self.schedules.on_removed(seq);
         self.expiry.on_removed(seq);
         if self.consumers.len() == 0 {
-            let is_job = cause == Cause::Displaced && ctx.config.retention == Retention::WorkQueue;
-            self.unclaimed_losses += u64::from(is_job && ctx.is_leader);
-            return;
+            return self.count_unclaimed((cause == Cause::Displaced).into(), ctx);
         }
         let Some(subject) = self.store.subject(id) else { return };
         let is_leader = ctx.is_leader;
@@ -317,7 +322,7 @@ impl<B: BlockStorage> Contents<B> {
             self.store.add_work(2);
             match cause {
                 Cause::Replaced => consumer.on_replaced(seq),
-                Cause::Displaced if is_leader => consumer.on_displaced(seq, ctx.time_ns),
+                Cause::Displaced if is_leader => consumer.on_displaced(seq, 1, ctx.time_ns),
                 Cause::Displaced | Cause::Other => {}
             }
             if let Some((consumer_seq, deliveries)) =

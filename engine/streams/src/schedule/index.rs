@@ -92,6 +92,11 @@ impl ScheduleIndex {
         }
     }
 
+    /// Returns whether a message before `seq` defines a schedule.
+    pub(crate) fn has_any_before(&self, seq: u64) -> bool {
+        self.by_seq.range(..seq).next().is_some()
+    }
+
     pub(crate) fn on_purged(
         &mut self,
         first: u64,

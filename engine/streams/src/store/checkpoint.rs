@@ -173,7 +173,7 @@ impl<B: BlockStorage> Store<B> {
         (self.checkpointed_seq, self.next_block) = (last_seq, rest.u64()?);
         self.subjects = Subjects::restore(self.options.seed, rest)?;
         for _ in 0..rest.u32()? {
-            self.segments.push_back(restore_segment(rest)?);
+            self.push_segment(restore_segment(rest)?);
         }
         for _ in 0..rest.u32()? {
             let seq = rest.u64()?;

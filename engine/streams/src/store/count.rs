@@ -34,10 +34,21 @@ impl Tally {
         *self = Self { from: self.from.min(seq), matches: self.matches + 1 };
     }
 
+    /// Returns the first sequence that is counted.
+    pub(crate) fn from(&self) -> u64 {
+        self.from
+    }
+
     /// Stops counting a matching message.
     #[inline]
     pub fn on_removed(&mut self, seq: u64) {
-        self.matches = self.matches.saturating_sub((seq >= self.from).into());
+        self.on_removed_from(seq, 1);
+    }
+
+    /// Stops counting `count` matching messages from `seq` on. Either all of them are counted, or none.
+    #[inline]
+    pub(crate) fn on_removed_from(&mut self, seq: u64, count: u64) {
+        self.matches = self.matches.saturating_sub(if seq >= self.from { count } else { 0 });
     }
 
     /// Takes into account that any message before `seq` may have been removed, even before the last count.

@@ -211,9 +211,16 @@ pub trait BlockStorage {
 pub struct MemoryBlocks {
     files: BTreeMap<FileName, Vec<u8>>,
     bytes: usize,
+    #[cfg(test)]
+    block_bytes_max: Option<u32>,
 }
 
 impl MemoryBlocks {
+    #[cfg(test)]
+    pub(crate) fn with_blocks_of(bytes: u32) -> Self {
+        Self { block_bytes_max: Some(bytes), ..Self::default() }
+    }
+
     /// Removes a file and returns its content.
     pub fn take(&mut self, name: FileName) -> Option<Vec<u8>> {
         self.files.remove(&name).inspect(|file| self.bytes -= file.len())
@@ -221,6 +228,11 @@ impl MemoryBlocks {
 }
 
 impl BlockStorage for MemoryBlocks {
+    #[cfg(test)]
+    fn block_bytes_max(&self) -> u32 {
+        self.block_bytes_max.unwrap_or(u32::MAX)
+    }
+
     fn reserve(&mut self, name: FileName, bytes: usize) {
         self.files.entry(name).or_default().reserve_exact(bytes);
     }

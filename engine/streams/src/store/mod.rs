@@ -74,6 +74,7 @@ pub(crate) use long_lookups::{DeletedList, LastMatch, LastPerSubject, MatchCount
 pub(crate) use planned::BlockDraft;
 pub use prefetch::ReadWindow;
 pub use record::Message;
+pub(crate) use removal::{FirstBlock, SubjectsOfBlock};
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
 pub use rewrite::Rewrite;
 pub use seq_set::SeqSet;
@@ -169,7 +170,7 @@ pub struct Store<B: BlockStorage> {
     work: Work,
     /// The current step has ended early, because another thread is loading what it needs.
     awaits_disk: Cell<bool>,
-    /// The end of the last block that `remove_before` has tried to remove as a whole. A later step does not try again.
+    /// The end of the last block that `remove_first_block` has tried to remove as a whole. A later step does not try again.
     examined_until: u64,
     /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
@@ -353,6 +354,9 @@ impl<B: BlockStorage> Store<B> {
         }
         let id = self.subjects.intern(subject);
         if let Some(segment) = self.segments.back_mut() {
+            if segment.newest.until == segment.end_seq() {
+                segment.newest = segment.newest.including(message);
+            }
             segment.push(id, length);
         }
         self.tail.push(message);
@@ -397,7 +401,7 @@ impl<B: BlockStorage> Store<B> {
             });
         if !fits {
             let spare = self.seal();
-            self.segments.push_back(Segment::new(self.next_block, seq, time_ns));
+            self.push_segment(Segment::new(self.next_block, seq, time_ns));
             self.tail = spare.reopen(self.next_block);
             self.next_block += 1;
             self.has_active_block = true;
@@ -405,6 +409,14 @@ impl<B: BlockStorage> Store<B> {
         if let Some(segment) = self.segments.back_mut() {
             segment.pad_to(seq);
         }
+    }
+
+    fn push_segment(&mut self, segment: Segment) {
+        // Most streams have one block, and the list would begin with space for four.
+        if self.segments.is_empty() {
+            self.segments.reserve_exact(1);
+        }
+        self.segments.push_back(segment);
     }
 
     /// Flushes and closes the active block. Returns a buffer for the next one.

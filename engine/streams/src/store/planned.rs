@@ -102,7 +102,7 @@ impl<B: BlockStorage> Store<B> {
         let plan = self.planned.iter().position(starts).and_then(|at| self.planned.remove(at));
         let Some(PlannedBlock { block, last_index, content, file: Some(file) }) = plan else { return false };
         self.seal();
-        self.segments.push_back(Segment::new(block, message.seq, message.time_ns));
+        self.push_segment(Segment::new(block, message.seq, message.time_ns));
         self.tail = Tail::planned(block, Arc::unwrap_or_clone(content), file, last_index);
         self.has_active_block = true;
         true

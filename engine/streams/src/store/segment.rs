@@ -8,9 +8,10 @@ use std::cell::{Cell, Ref, RefCell};
 
 use super::index_cache::{IndexCache, Reservation};
 use super::live_slots::LiveSlots;
-use super::record::BLOCK_HEADER_BYTES;
+use super::record::{Message, BLOCK_HEADER_BYTES};
 use super::subject_names::{SubjectId, NONE};
 use super::summary::SubjectSummary;
+use crate::encoding::headers::may_have_ttl;
 
 /// Maximum slots per block.
 pub(super) const SLOTS_MAX: usize = 1 << 16;
@@ -52,6 +53,24 @@ enum Residence {
     Evicted(LiveSlots),
 }
 
+/// No message of a block before the sequence `until` is newer than `time_ns`. No file has this value.
+///
+/// The last message need not be the newest, because a clock can be set back and a mirror keeps the origin's timestamps.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NewestTime {
+    pub(super) time_ns: i64,
+    pub(super) until: u64,
+}
+
+impl NewestTime {
+    /// Includes the first message from `until` on. One with a TTL may never expire, so it counts as newer than any time.
+    #[inline]
+    pub(super) fn including(self, message: Message<'_>) -> Self {
+        let time_ns = if may_have_ttl(message.headers) { i64::MAX } else { message.time_ns };
+        Self { time_ns: self.time_ns.max(time_ns), until: message.seq + 1 }
+    }
+}
+
 /// One block.
 #[derive(Debug)]
 pub(super) struct Segment {
@@ -61,6 +80,7 @@ pub(super) struct Segment {
     pub(super) first: u64,
     /// When its first message was published.
     pub(super) first_time_ns: i64,
+    pub(super) newest: NewestTime,
     pub(super) sparse: Option<Box<SparseSlots>>,
     /// Number of live messages.
     pub(super) live: u32,
@@ -85,6 +105,7 @@ impl Segment {
             block,
             first,
             first_time_ns: time_ns,
+            newest: NewestTime { time_ns: i64::MIN, until: first },
             sparse: None,
             live: 0,
             live_bytes: 0,
@@ -308,7 +329,10 @@ impl Segment {
     /// Adds empty slots to a dense index, so that the next one has `seq`.
     #[inline]
     pub(super) fn pad_to(&mut self, seq: u64) {
-        (self.end_seq()..seq).for_each(|_| self.push(NONE, 0));
+        for empty in self.end_seq()..seq {
+            self.newest.until += u64::from(self.newest.until == empty);
+            self.push(NONE, 0);
+        }
     }
 
     /// Adds a slot to a sparse index.
@@ -389,7 +413,7 @@ impl Segment {
             }
         }
         drop(index);
-        compacted.end = self.end;
+        (compacted.end, compacted.newest) = (self.end, self.newest);
         std::mem::replace(self, compacted).has_file()
     }
 

@@ -6,6 +6,7 @@ mod cold_reads;
 mod consumer_properties;
 mod consumers;
 mod dead_letters;
+mod displaced_blocks;
 mod early_commands;
 mod holds;
 mod key_order;
@@ -65,7 +66,11 @@ fn setup() -> StreamSetup {
 
 impl Harness {
     fn new(extra: Value) -> Self {
-        let (stream, report) = Stream::open(setup(), config(extra), MemoryBlocks::default()).unwrap();
+        Self::with_blocks(extra, MemoryBlocks::default())
+    }
+
+    fn with_blocks(extra: Value, blocks: MemoryBlocks) -> Self {
+        let (stream, report) = Stream::open(setup(), config(extra), blocks).unwrap();
         assert_eq!(report, OpenReport::default());
         let mut harness = Self { stream, now_ns: SECOND, out: Effects::default(), log: Vec::new(), request_id: 0 };
         harness.stream.set_leader(true, harness.now_ns, &mut harness.out);

@@ -4,7 +4,7 @@ use super::*;
 use crate::api::{Concern, StreamSurvey};
 
 impl Harness {
-    fn survey(&mut self) -> StreamSurvey {
+    pub(super) fn survey(&mut self) -> StreamSurvey {
         self.stream.survey(&mut String::new(), &mut SurveyBudget { visits: 1000, views: 10 }, self.now_ns)
     }
 
