@@ -58,7 +58,7 @@ HINTS = {"add --delete-first": ["--delete-first"], "of the system account": ["--
 IGNORED = (
     "/last_active: ",
     # A restored mirror or source connects anew, which resets its consumer and its wait for an origin that is silent.
-    r"MSG_TERMINATED\.S#\.JS_(SRC|MIRROR)/0/consumer_seq",
+    r"MSG_TERMINATED\.S#\.JS_(SRC|MIRROR)/[0#]/consumer_seq",
     "/error: .*no response from the origin stream",
     r"ADVISORY\.CONSUMER\.(CREATED|DELETED)\.S#\.JS_(SRC|MIRROR)/",
 )
