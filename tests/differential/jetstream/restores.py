@@ -34,13 +34,14 @@ from tests.differential.jetstream.driver import Driver
 from tests.differential.jetstream.fields import HOUR
 from tests.differential.jetstream.generation import Builder
 from tests.differential.jetstream.lockstep import Pair, Patience
-from tests.differential.jetstream.operations import Api, Json, Leave, Operation, Publish, ReadAll, encode
+from tests.differential.jetstream.operations import Api, Consumer, Json, Leave, Operation, Publish, ReadAll, encode
 from tests.differential.jetstream.situations import History, Step
 from tests.differential.jetstream.targets import Target
 from tests.kit.servers import ServerKind, find_natsfleet
 
 FURTHER_OPERATIONS = 50
 SEEDS_PER_LIMITS = 20
+RENAMED = "-later"
 AREAS = ("stream_config", "consumer_config", "publish_headers", "batches", "pulls_acks", "pulls_acks", "sourcing")
 PATIENCE = Patience(agreeing_rounds=1, rounds=30, timeout_s=2.0)
 ACCOUNT_LIMITS = {
@@ -71,7 +72,15 @@ class RestoredPair(Pair):
         info = history.steps[-1].before.get(call, {})
         is_empty_mirror = "mirror" in info.get("config", {}) and not info["state"]["messages"]
         is_skip = is_empty_mirror and field in ("first_seq", "last_seq") and difference.actual > difference.expected
-        return is_skip or is_lag_of_failing_source(difference, history) or super()._is_skipped(difference, history)
+        is_timed = is_lag_of_failing_source(difference, history) or is_timeout_of_earlier_batch(difference)
+        return is_skip or is_timed or super()._is_skipped(difference, history)
+
+
+def is_timeout_of_earlier_batch(difference: Difference) -> bool:
+    """A batch that was open at the backup exists only on the original, where it times out in a slow run."""
+    advisory = difference.expected if "BATCH_ABANDONED" in difference.path else None
+    is_timeout = isinstance(advisory, dict) and advisory.get("reason") == "timeout"
+    return is_timeout and not advisory["batch"].endswith(RENAMED)
 
 
 def is_lag_of_failing_source(difference: Difference, history: History) -> bool:
@@ -166,7 +175,7 @@ def rename_forgotten_ids(operations: Sequence[Operation], stored: set[str]) -> l
 
     def rename(name: str, text: str) -> str:
         is_forgotten = name == "Nats-Batch-Id" or (name.endswith("Msg-Id") and text and text not in stored)
-        return f"{text}-later" if is_forgotten else text
+        return text + RENAMED if is_forgotten else text
 
     return [
         replace(each, headers={name: rename(name, text) for name, text in each.headers.items()})
@@ -273,7 +282,8 @@ def check(seed: int, original: Target, other: Target, counts: Counter) -> None:
             driver.return_deliveries()
         history = History(original.nodes)
         for step, operation in enumerate(later, 1000):
-            for driver in drivers if isinstance(operation, ReadAll) else ():
+            # An origin removes a copied message on a timer, which decides where a new consumer starts.
+            for driver in drivers if isinstance(operation, ReadAll | Consumer) else ():
                 driver.wait_for_source_acks()
             operations.append(operation)
             history.steps.append(Step(operation, before=first.state))
