@@ -190,8 +190,5 @@ class ClusterHandlers:
 
     async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
-        async with self._assigner.lock.hold():
-            for account, stream in list(self._registry.by_group.values()):
-                if account.name == request.args[0]:
-                    await self._assigner.delete(account, stream)
+        await self._assigner.delete_all(request.args[0])
         return Initiated()

@@ -183,17 +183,19 @@ class StreamHandlers:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         account = request.account
-        async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
-            if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
-                config = self._staged.validate_update(request, staged, params.to_config())
-            else:
-                config = await self._validate_update(request, params)
-            stream = request.stream()
-            move = await self._mover.plan_update(stream, config)
-            await self._assigner.update(account, stream, config, now=request.now, move=move)
+        async with self._account_locks[account.number].hold():
+            await self._check_consumer_limits(request, params)
+            async with self._assigner.lock.hold():
+                if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
+                    config = self._staged.validate_update(request, staged, params.to_config())
+                else:
+                    config = self._validate_update(request, params)
+                stream = request.stream()
+                move = await self._mover.plan_update(stream, config)
+                await self._assigner.update(account, stream, config, now=request.now, move=move)
         return await self._assigner.fetch_updated_info(stream, now=request.now)
 
-    async def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
+    def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
         account = request.account
         config = self._normalize(account, params)
         validation.check_name(config, request.args[0])
@@ -204,12 +206,21 @@ class StreamHandlers:
         request.read_scope.check_stream(config, account.streams)
         self._capacity.check_stream(account, config, replacing=stream)
         validation.check_subject_overlap(config, account.overlap_candidates(config))
-        if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
-            await self._check_consumer_limits(stream, config.consumer_limits)
         return config
 
-    async def _check_consumer_limits(self, stream: Stream, limits: StreamConsumerLimits) -> None:
-        """Reject new `consumer_limits` that an existing consumer would exceed."""
+    async def _check_consumer_limits(self, request: Request, params: bodies.StreamConfigRequest) -> None:
+        """Reject new `consumer_limits` that an existing consumer would exceed.
+
+        The stream's leader may not answer for seconds, so the caller must not hold the assigner's lock.
+        """
+        stream, limits = request.account.streams.get(request.args[0]), params.consumer_limits
+        if (
+            stream is None
+            or is_staged(stream.config)
+            or limits in (StreamConsumerLimits(), stream.config.consumer_limits)
+        ):
+            return
+        self._validate_update(request, params)  # its errors come first
         consumers = await self._rpc.call_leader(stream.group, messages.GetConsumers(exceeding=limits))
         if names := consumers.find_exceeding(limits):
             raise ApiError(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(names)}")

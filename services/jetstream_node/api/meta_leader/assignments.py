@@ -9,9 +9,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
+from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, AssignmentLock, Mode
 from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
@@ -190,6 +191,27 @@ class StreamAssigner:
         hosts = stream.assignment.hosts
         await self._meta.commit(entries.DeleteStream(account.name, stream.name))
         await self._rpc.wait_removed(stream.group, hosts)
+
+    async def delete_all(self, account_name: str) -> None:
+        """Delete the streams that an account has now. This takes the lock for each, so other requests get their turns."""
+        by_group, errors = self._registry.by_group, list[ApiError]()
+        remaining = [group for group, (account, _) in reversed(by_group.items()) if account.name == account_name]
+
+        async def work() -> None:
+            try:
+                while remaining and not errors:
+                    group = remaining.pop()
+                    async with self.lock.hold(Mode.DELETE):
+                        if registered := by_group.get(group):
+                            await self.delete(*registered)
+            except ApiError as error:
+                errors.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(HOLDERS_MAX):
+                nursery.start_soon(work)
+        if errors:
+            raise errors[0]
 
     async def replace(self, account: Account, replacement: Stream) -> None:
         """Activate a replacement, and wait until the stream that had its name has stopped accepting messages."""
