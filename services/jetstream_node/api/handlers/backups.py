@@ -142,7 +142,7 @@ class BackupHandlers:
         return config
 
     async def _create_stream(self, account: Account, config: StreamConfig, *, now: str, reply: bytes) -> Stream:
-        async with self._assigner.lock.hold():
+        async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
             # Streams and limits may have changed during the upload.
             config = self._validate(account, config)
             stream = await self._assigner.create(
@@ -167,9 +167,7 @@ class BackupHandlers:
             self._log.warn(f"JetStream cannot restore stream '{account.name} > {stream.name}': {error.description}")
             self._assigner.restoring.discard(stream.group)
             with suppress(ApiError):  # the next meta leader deletes it
-                async with self._assigner.lock.hold():
-                    if account.streams.get(stream.name) is stream:
-                        await self._assigner.delete(account, stream)
+                await self._assigner.delete(account, stream)
             raise error from None
         finally:
             self._assigner.restoring.discard(stream.group)

@@ -12,6 +12,7 @@ from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from services.jetstream_node.api.meta_leader.staging_rules import StagingRules
 from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.streams.capacity import Capacity
@@ -73,14 +74,17 @@ class StagedStreams:
         request.read_scope.check_stream(config, request.account.streams)
         return config
 
-    async def replace(self, request: Request, activation: Activation) -> None:
-        """Delete the stream in the request's subject, if it exists, and activate its replacement in the same commit."""
+    async def replace(self, request: Request, activation: Activation) -> AssignmentChange | None:
+        """Delete the stream in the request's subject, if it exists, and activate its replacement in the same commit.
+
+        Return None if an earlier request has done that.
+        """
         account, name = request.account, request.args[0]
         if (live := account.streams.get(name)) is not None and live.created == activation.replacement_created:
-            return
+            return None
         staged = account.replacements.get(name)
         config = staged.assignment.final_config if staged else None
         if staged is None or config is None or staged.created != activation.replacement_created:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND, "the stream has no such replacement")
         self._rules(request).check_replace(staged, config)
-        await self._assigner.replace(account, staged)
+        return await self._assigner.replace(account, staged)

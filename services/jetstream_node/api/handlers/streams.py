@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -23,7 +22,7 @@ from services.jetstream_node.api.handlers.responses import (
 )
 from services.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
 from services.jetstream_node.api.handlers.usage_collector import UsageCollector
-from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
+from services.jetstream_node.api.meta_leader.assignment_lock import Mode
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.replicas.stream_info import InfoBuilder
@@ -79,8 +78,6 @@ class StreamHandlers:
         self._info_builder = info_builder
         self._capacity = capacity
         self._settings = settings
-        self._account_locks: defaultdict[int, AssignmentLock] = defaultdict(AssignmentLock)
-        """Taken before the assigner's lock, so that accounts take turns however many requests each has queued."""
         self._usage = UsageCollector(store, rpc)
         self.account_info: Final = BatchHandler(self._prepare_account_info, self._prepare_local_account_info)
 
@@ -105,7 +102,7 @@ class StreamHandlers:
         validation.check_name(params, request.args[0])
         account = request.account
         if is_staged(params):
-            async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
+            async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
                 outcome = await self._staged.create(request, params.to_config())
         else:
             outcome = await self._create_ordinary(request, params)
@@ -121,7 +118,7 @@ class StreamHandlers:
         if not list_sources(params) and (outcome := await self._create_concurrently(request, params)):
             return outcome
         account = request.account
-        async with self._account_locks[account.number].hold(), self._assigner.lock.hold():
+        async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
             config, existing = self._validate_create(request, params)
             stream = existing or await self._assigner.create(account, config, created=request.now, reply=request.reply)
             return Creation(stream, is_new=existing is None)
@@ -129,7 +126,7 @@ class StreamHandlers:
     async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> Creation | None:
         """Create a stream without waiting for other creations. Return None if the request needs the lock to itself."""
         account, assigner = request.account, self._assigner
-        async with self._account_locks[account.number].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
+        async with assigner.account_locks[account.number].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
             if assigner.needs_barrier:
                 return None
             try:
@@ -183,7 +180,7 @@ class StreamHandlers:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         account = request.account
-        async with self._account_locks[account.number].hold():
+        async with self._assigner.account_locks[account.number].hold():
             await self._check_consumer_limits(request, params)
             async with self._assigner.lock.hold():
                 if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
@@ -227,14 +224,16 @@ class StreamHandlers:
 
     async def delete(self, request: Request) -> Success:
         """Delete a stream. A restore can have the stream's staged replacement take its place."""
+        account = request.account
         if not is_empty(request.body):
             activation = parse_activation(request.body)
-            async with self._account_locks[request.account.number].hold(), self._assigner.lock.hold():
-                await self._staged.replace(request, activation)
-            return Success()
-        # Creations wait until the stream has stopped accepting messages, because they may take over its subjects.
-        async with self._account_locks[request.account.number].hold(Mode.DELETE), self._assigner.lock.hold(Mode.DELETE):
-            await self._assigner.delete(request.account, request.stream())
+            async with self._assigner.account_locks[account.number].hold():
+                async with self._assigner.lock.hold():
+                    change = await self._staged.replace(request, activation)
+                if change is not None:
+                    await self._assigner.finish_replace(account, request.args[0], change)
+        elif not await self._assigner.delete(account, request.stream()):
+            raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return Success()
 
     def names(self, request: Request) -> StreamPage:

@@ -5,6 +5,7 @@ Callers validate requests first. Each node's `Reconciler` then acts on the commi
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
@@ -17,6 +18,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format, require_format
+from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import StreamConfig
@@ -69,6 +71,8 @@ class StreamAssigner:
         self._advise = advise
         self._log = log
         self.lock: Final = AssignmentLock()
+        self.account_locks: Final[defaultdict[int, AssignmentLock]] = defaultdict(AssignmentLock)
+        """Taken before `lock`, so that accounts take turns however many requests each has queued."""
         self.restoring: Final[set[int]] = set()
         """The groups into which this process is restoring a backup."""
 
@@ -186,24 +190,28 @@ class StreamAssigner:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         self._advise(account.number, advisories.stream_action(stream.name, "modify"))
 
-    async def delete(self, account: Account, stream: Stream) -> None:
-        """Delete a stream with its messages and consumers."""
-        hosts = stream.assignment.hosts
-        await self._meta.commit(entries.DeleteStream(account.name, stream.name))
-        await self._rpc.wait_removed(stream.group, hosts)
+    async def delete(self, account: Account, stream: Stream) -> bool:
+        """Delete a stream with its messages and consumers. Return False if it is gone already. This takes the locks."""
+        name = stream.name
+        # The account's creations wait until the stream has stopped accepting messages, as they may take over its subjects.
+        async with self.account_locks[account.number].hold(Mode.DELETE):
+            async with self.lock.hold(Mode.DELETE):
+                if account.streams.get(name) is not stream:
+                    return False
+                hosts = stream.assignment.hosts
+                await self._meta.commit(entries.DeleteStream(account.name, name))
+            await self._rpc.wait_removed(stream.group, hosts)
+        return True
 
     async def delete_all(self, account_name: str) -> None:
-        """Delete the streams that an account has now. This takes the lock for each, so other requests get their turns."""
-        by_group, errors = self._registry.by_group, list[ApiError]()
-        remaining = [group for group, (account, _) in reversed(by_group.items()) if account.name == account_name]
+        """Delete the streams that an account has now, several at a time. Stop at the first ApiError, and raise it."""
+        remaining = [each for each in reversed(self._registry.by_group.values()) if each[0].name == account_name]
+        errors: list[ApiError] = []
 
         async def work() -> None:
             try:
                 while remaining and not errors:
-                    group = remaining.pop()
-                    async with self.lock.hold(Mode.DELETE):
-                        if registered := by_group.get(group):
-                            await self.delete(*registered)
+                    await self.delete(*remaining.pop())
             except ApiError as error:
                 errors.append(error)
 
@@ -213,14 +221,18 @@ class StreamAssigner:
         if errors:
             raise errors[0]
 
-    async def replace(self, account: Account, replacement: Stream) -> None:
-        """Activate a replacement, and wait until the stream that had its name has stopped accepting messages."""
+    async def replace(self, account: Account, replacement: Stream) -> AssignmentChange:
+        """Activate a replacement. Pass the result to `finish_replace`."""
         change = await self._meta.commit(entries.ActivateReplacement(account.name, replacement.name))
         if change is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
+        return change
+
+    async def finish_replace(self, account: Account, name: str, change: AssignmentChange) -> None:
+        """Wait until the stream that had this name has stopped accepting messages. Hold only the account's lock."""
         if change.replaced is not None:
             await self._rpc.wait_removed(change.replaced.group, change.replaced.hosts)
-        self._advise(account.number, advisories.stream_action(replacement.name, "create"))
+        self._advise(account.number, advisories.stream_action(name, "create"))
 
     async def fetch_info(self, stream: Stream, *, now: str, is_unused: bool = False) -> StreamInfo:
         """Fetch stream info from the stream's leader."""
@@ -248,13 +260,8 @@ class StreamAssigner:
         """Delete the streams whose restore has ended without success, while its node could not delete them."""
         for account, stream in list(self._registry.by_group.values()):
             if stream.assignment.restorer:
+                # A restore holds the lock until its new stream is in `restoring`.
                 async with self.lock.hold():
-                    await self._abort_restore(account, stream)
-
-    async def _abort_restore(self, account: Account, stream: Stream) -> None:
-        is_unfinished = account.streams.get(stream.name) is stream and stream.assignment.restorer
-        if is_unfinished and stream.group not in self.restoring:
-            await self.delete(account, stream)
-            self._log.warn(
-                f"JetStream has deleted stream '{account.name} > {stream.name}', whose restore was interrupted"
-            )
+                    is_stale = stream.assignment.restorer and stream.group not in self.restoring
+                if is_stale:
+                    await self.delete(account, stream)
