@@ -74,6 +74,7 @@ class MetaGroup:
         self._may_bootstrap = True
         self._has_diverged = False
         self._write_error = ""
+        self._logged_term = 0
         self.supercluster: Final = Supercluster(nodes, meta.machine, log)
 
     async def run(self, listener: MetaGroupListener, standalone: bool) -> None:
@@ -121,6 +122,18 @@ class MetaGroup:
         self._is_member = self._is_member or role != "non_member"
         self._proposed_index = 0
         self._nodes.announce()
+        self._log_new_leader()
+
+    def _log_new_leader(self) -> None:
+        leader, term = self._leaders.leader_of(META), self._leaders.term(META)
+        if not leader or term == self._logged_term or not self._nodes.local.cluster:
+            return
+        self._logged_term = term
+        if leader == self._leaders.local_id:
+            self._log.info("Self is new JetStream cluster metadata leader")
+        else:
+            name, cluster = self._nodes.name_of(leader), self._nodes.cluster_of(leader)
+            self._log.info(f"JetStream cluster new metadata leader: {name}/{cluster}")
 
     def announce_first_stream(self) -> None:
         """Announce immediately when the first stream is created."""

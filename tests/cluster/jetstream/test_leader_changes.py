@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 import trio
 
 from tests.cluster.jetstream.test_placement import ACCOUNTS
+from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.raw_client import raw_client
 from tests.kit.system_client import system_client
@@ -89,3 +91,19 @@ async def test_stopping_leader_hands_off_requests(tmp_path: Path) -> None:
                 while unanswered:
                     unanswered.discard((await client.expect_message(within_s=CONVERGE_TIMEOUT_S)).subject)
             await cluster.start("n3")
+
+
+async def test_survivors_log_the_new_meta_leader(tmp_path, server_kind):
+    async with jetstream_cluster(tmp_path, kind=server_kind) as cluster:
+
+        async def agreed_leader():
+            logged = {}
+            for name, server in cluster.servers.items():
+                lines = re.findall(
+                    r"(?:Self is new JetStream cluster|new) metadata leader(?:: (\w+)/C1)?", server.log_text()
+                )
+                logged[name] = lines and (lines[-1] or name)
+            return next((name for name in logged if all(each == name for each in logged.values())), "")
+
+        await cluster.kill(await eventually(agreed_leader, within_s=CONVERGE_TIMEOUT_S))
+        assert await eventually(agreed_leader, within_s=CONVERGE_TIMEOUT_S) in cluster.servers
