@@ -351,7 +351,7 @@ impl Consumers {
     /// Returns a sequence from which some consumer needs every message on `subject`. It is the lowest such sequence, or
     /// any up to `low_enough`.
     pub(crate) fn all_needed_from(&self, subject: &[u8], low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
-        let mut lowest = self.unfiltered_need_from(low_enough, store);
+        let mut lowest = self.lowest_unread(&self.unfiltered, u64::MAX, low_enough, store);
         self.filters.for_each_match(subject, &mut |list| {
             if let Some(list) = self.lists.get(list as usize) {
                 lowest = self.lowest_unread(list, lowest, low_enough, store);
@@ -360,9 +360,19 @@ impl Consumers {
         lowest
     }
 
-    /// Like `all_needed_from`, for the messages on all subjects.
-    pub(crate) fn unfiltered_need_from(&self, low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
-        self.lowest_unread(&self.unfiltered, u64::MAX, low_enough, store)
+    /// Like `all_needed_from`, for all stored messages. It considers only the consumers that plainly match all of them.
+    pub(crate) fn all_stored_needed_from(&self, low_enough: u64, store: &Store<impl BlockStorage>) -> u64 {
+        let mut lowest = self.lowest_unread(&self.unfiltered, u64::MAX, low_enough, store);
+        let Some(subject) = store.lowest_subject() else { return lowest };
+        self.filters.for_each_match(subject, &mut |list| {
+            let Some(list) = self.lists.get(list as usize) else { return };
+            // The consumers of a list share a filter subject, and the store can tell only for a filter without others.
+            let first = list.as_slice().first().and_then(|&number| self.list.get(number));
+            if first.is_some_and(|consumer| store.matches_all(&consumer.filter)) {
+                lowest = self.lowest_unread(list, lowest, low_enough, store);
+            }
+        });
+        lowest
     }
 
     fn lowest_unread(

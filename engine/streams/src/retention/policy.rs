@@ -146,7 +146,7 @@ impl<B: BlockStorage> Contents<B> {
             return;
         }
         let start = from.max(totals.first_seq);
-        let seqs = start..self.consumers.unfiltered_need_from(start, &self.store).min(totals.last_seq + 1);
+        let seqs = start..self.consumers.all_stored_needed_from(start, &self.store).min(totals.last_seq + 1);
         if seqs.is_empty() {
             return;
         }

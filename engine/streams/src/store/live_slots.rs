@@ -26,6 +26,16 @@ impl LiveSlots {
         self.bitmap().is_none_or(|bitmap| bitmap.get(slot / 8).is_some_and(|byte| byte & (1 << (slot % 8)) != 0))
     }
 
+    /// Returns the first slot from `from` on that has no message. It may be past the last slot.
+    pub(super) fn next_empty(&self, from: usize) -> usize {
+        let Some(bitmap) = self.bitmap() else { return usize::MAX };
+        let mut slot = from;
+        while self.contains(slot) {
+            slot = if bitmap[slot / 8] == u8::MAX { (slot | 7) + 1 } else { slot + 1 };
+        }
+        slot
+    }
+
     /// Counts the messages in the slots from `from` to the last of `slots`.
     pub(super) fn count(&self, from: usize, slots: usize) -> usize {
         let Some(bitmap) = self.bitmap() else { return slots.saturating_sub(from) };

@@ -12,7 +12,7 @@ use super::files::BlockStorage;
 use super::filter_walk::FilterWalk;
 use super::selection::EFFORT_MIN;
 use super::subject_order::Walk;
-use super::work::{Step, Unfinished, MESSAGE_WORK};
+use super::work::{Step, Unfinished, MESSAGE_WORK, SLOTS_PER_UNIT};
 use super::{Filter, Halt, Store, Tally};
 use crate::encoding::json::{EncodedJson, Fields};
 
@@ -240,11 +240,14 @@ impl DeletedList {
         for segment in store.segments_from(self.from) {
             self.list(store, segment.first, (count_max, step))?;
             if u64::from(segment.live) < segment.end_seq() - segment.first {
-                for slot in (segment.slot_from(self.from)..segment.slots()).filter(|&slot| segment.is_live(slot)) {
+                let mut slot = segment.next_live(segment.slot_from(self.from));
+                while slot < segment.slots() {
                     self.list(store, segment.seq(slot), (count_max, step))?;
-                    self.from = segment.seq(slot) + 1;
-                    store.add_work((slot % 4 == 0).into());
+                    let end = segment.run_end(slot);
+                    self.from = segment.seq(end - 1) + 1;
+                    store.add_work((end - slot).div_ceil(SLOTS_PER_UNIT) as u64);
                     store.check_step(step)?;
+                    slot = segment.next_live(end);
                 }
                 self.list(store, segment.end_seq(), (count_max, step))?;
             }

@@ -282,6 +282,11 @@ impl<B: BlockStorage> Store<B> {
         self.subjects.len()
     }
 
+    /// Returns the subject whose name sorts first.
+    pub(crate) fn lowest_subject(&self) -> Option<&[u8]> {
+        self.subjects.get(self.subjects.in_order().next()?).map(|subject| subject.name())
+    }
+
     /// Iterates over the subjects from an ID on, including those without messages. IDs differ between replicas.
     pub(crate) fn subjects_from(&self, id: SubjectId) -> impl Iterator<Item = Subject<'_>> {
         (id..).map_while(|id| self.subjects.get(id)).inspect(|_| self.add_work(1))

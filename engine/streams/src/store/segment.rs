@@ -203,6 +203,18 @@ impl Segment {
         found.unwrap_or(self.slots())
     }
 
+    /// The slot after a run of messages with consecutive sequences that starts with the message in `slot`. In a sparse
+    /// index, each message is a run.
+    pub(super) fn run_end(&self, slot: usize) -> usize {
+        match &*self.residence.borrow() {
+            _ if self.sparse.is_some() => slot + 1,
+            Residence::Loaded(columns, _) => {
+                slot + columns.subjects[slot..].iter().take_while(|&&id| id != NONE).count()
+            }
+            Residence::Evicted(live) => live.next_empty(slot).min(self.slots()),
+        }
+    }
+
     /// The sequence of the first message, or of the first slot if there is none.
     pub(super) fn first_live_seq(&self) -> u64 {
         if self.live == 0 {

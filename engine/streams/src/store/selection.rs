@@ -65,7 +65,7 @@ impl Selection {
 
 impl<B: BlockStorage> Store<B> {
     /// Returns true if it is quick to tell that every stored message matches, as with the filter of a whole bucket.
-    pub(super) fn matches_all(&self, filter: &Filter) -> bool {
+    pub(crate) fn matches_all(&self, filter: &Filter) -> bool {
         filter.is_all() || matches!(filter.subjects(), [only] if self.subjects.all_match(only))
     }
 

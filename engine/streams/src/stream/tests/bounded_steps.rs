@@ -148,6 +148,35 @@ fn interest_stream_releases_a_backlog_in_steps_and_ignores_an_idle_consumer() {
 }
 
 #[test]
+fn interest_stream_skips_what_a_consumer_of_all_its_subjects_has_yet_to_read() {
+    let extra = json!({"retention": "interest"});
+    for (filter, other_subject, removed) in [("a.>", "a.x", 0), ("a.*.*", "a.x.y", 0), ("a.*.*", "a.x", 1)] {
+        let mut harness = Harness::new(extra.clone());
+        harness.add_consumer("stays", filter, "explicit");
+        harness.add_consumer("leaves", "", "explicit");
+        harness.fill_groups(300, 20, "");
+        harness.publish(other_subject, "");
+        let entry = harness.entry_for(json!({"delete_consumer": {"name": "leaves"}}));
+        let steps = harness.commit_in_steps(entry, extra.clone());
+        assert_eq!((harness.stream.messages(), steps == 1), (MESSAGES + 1 - removed, removed == 0), "{filter}");
+    }
+}
+
+#[test]
+fn list_of_deleted_messages_skips_the_others_quickly() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill_groups(3, 3, "");
+    let deleted: Vec<u64> = (2..MESSAGES).step_by(500).collect();
+    for seq in &deleted {
+        harness.command(json!({"delete_message": {"seq": seq, "no_erase": true}})).unwrap();
+    }
+    let before = harness.stream.store().work();
+    assert_eq!(harness.state()["deleted"], json!(deleted));
+    let work = harness.stream.store().work() - before;
+    assert!(work < MESSAGES / 10, "the list took {work}");
+}
+
+#[test]
 fn change_of_an_interest_consumer_costs_what_its_filter_matches() {
     let extra = json!({"retention": "interest"});
     let update = |filter: &str| {
