@@ -26,13 +26,13 @@ def rfc3339(at_ns: int) -> str:
     return f"{_date_and_time(seconds)}.{nanoseconds:09}".rstrip("0") + "Z"
 
 
-@lru_cache(CACHE_SIZE)
 def parse_rfc3339_ns(text: str) -> int:
     """Return the Unix time in nanoseconds. Raise ValueError if the text is not a time with a zone."""
     fraction = found[1] if (found := re.search(r"\.([0-9]+)", text)) else ""
     return int(datetime.fromisoformat(text).replace(microsecond=0).timestamp()) * SECOND_NS + int(f"{fraction:0<9.9}")
 
 
+@lru_cache(CACHE_SIZE)
 def _date_and_time(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 

@@ -63,3 +63,10 @@ def test_duration_format_matches_go(duration_ns: int, text: str) -> None:
 def test_whole_seconds_have_no_fraction() -> None:
     assert repr(json_seconds(2 * SECOND_NS)) == "2"
     assert json_seconds(500_000_000) == 0.5
+
+
+def test_times_within_one_second_share_the_formatting_of_their_date(monkeypatch):
+    """Without that, a node creates and deletes consumers a sixth more slowly."""
+    rfc3339(1_234_567_890 * SECOND_NS)
+    monkeypatch.delattr("services.shared.wire.times.datetime")
+    assert rfc3339(1_234_567_890 * SECOND_NS + 5) == "2009-02-13T23:31:30.000000005Z"
