@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Initiated, Success
+from services.jetstream_node.api.meta_leader.account_purge import delete_streams_of
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.membership import Membership
@@ -190,5 +191,5 @@ class ClusterHandlers:
 
     async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
-        await self._assigner.delete_all(request.args[0])
+        await delete_streams_of(request.args[0], self._registry, self._assigner)
         return Initiated()

@@ -10,10 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-import trio
 from msgspec import Struct
 
-from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, AssignmentLock, Mode
+from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock, Mode
 from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
@@ -202,24 +201,6 @@ class StreamAssigner:
                 await self._meta.commit(entries.DeleteStream(account.name, name))
             await self._rpc.wait_removed(stream.group, hosts)
         return True
-
-    async def delete_all(self, account_name: str) -> None:
-        """Delete the streams that an account has now, several at a time. Stop at the first ApiError, and raise it."""
-        remaining = [each for each in reversed(self._registry.by_group.values()) if each[0].name == account_name]
-        errors: list[ApiError] = []
-
-        async def work() -> None:
-            try:
-                while remaining and not errors:
-                    await self.delete(*remaining.pop())
-            except ApiError as error:
-                errors.append(error)
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(HOLDERS_MAX):
-                nursery.start_soon(work)
-        if errors:
-            raise errors[0]
 
     async def replace(self, account: Account, replacement: Stream) -> AssignmentChange:
         """Activate a replacement. Pass the result to `finish_replace`."""
