@@ -167,7 +167,7 @@ class StreamHandlers:
             validation.check_counters(config)  # delete markers may have enabled TTLs
 
     def _normalize(self, account: Account, params: bodies.StreamConfigRequest) -> StreamConfig:
-        """Validate a request. The result depends on other streams, so the caller must hold the assigner's lock."""
+        """Validate a request. The result depends on other streams, so the caller must hold the account's lock."""
         config = validation.normalize_config(
             params.to_config(), limits=self._settings.options.limits, pedantic=params.pedantic, account=account
         )

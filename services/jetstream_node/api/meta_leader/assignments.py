@@ -244,5 +244,7 @@ class StreamAssigner:
                 # A restore holds the lock until its new stream is in `restoring`.
                 async with self.lock.hold():
                     is_stale = stream.assignment.restorer and stream.group not in self.restoring
-                if is_stale:
-                    await self.delete(account, stream)
+                if is_stale and await self.delete(account, stream):
+                    self._log.warn(
+                        f"JetStream has deleted stream '{account.name} > {stream.name}', whose restore was interrupted"
+                    )

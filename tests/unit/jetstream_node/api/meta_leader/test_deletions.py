@@ -25,12 +25,14 @@ class Node:
         for account in (self.a, self.b):
             for number in range(COUNT):
                 self.add(account, f"S{number}", group=len(self.by_group))
-        self.assigner = StreamAssigner(self, None, self, self, None, None, None)
+        self.warnings = []
+        self.assigner = StreamAssigner(self, None, self, self, None, None, SimpleNamespace(warn=self.warnings.append))
         self.creations = {}
         """For each account whose creation has got its locks, how many streams of A were gone by then."""
 
     def add(self, account, name, *, group):
-        account.streams[name] = SimpleNamespace(name=name, group=group, assignment=SimpleNamespace(hosts=(1,)))
+        assignment = SimpleNamespace(hosts=(1,), restorer=0)
+        account.streams[name] = SimpleNamespace(name=name, group=group, assignment=assignment)
         self.by_group[group] = account, account.streams[name]
 
     def remove(self, name):
@@ -87,3 +89,15 @@ async def test_failure_ends_a_purge_after_the_deletions_in_progress():
     with pytest.raises(ApiError):
         await delete_streams_of("A", node, node.assigner)
     assert len(node.a.streams) == COUNT - (HOLDERS_MAX - 1)
+
+
+async def test_interrupted_restore_is_deleted_with_a_warning_and_a_running_one_stays():
+    node = Node()
+    node.may_commit.set()
+    node.may_remove.set()
+    interrupted, running = node.a.streams["S0"], node.a.streams["S1"]
+    interrupted.assignment.restorer = running.assignment.restorer = 1
+    node.assigner.restoring.add(running.group)
+    await node.assigner.abort_stale_restores()
+    assert list(node.a.streams) == [f"S{number}" for number in range(1, COUNT)]
+    assert node.warnings == ["JetStream has deleted stream 'A > S0', whose restore was interrupted"]
