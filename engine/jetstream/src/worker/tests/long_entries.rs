@@ -124,10 +124,15 @@ fn long_get_describes_one_moment_and_holds_up_no_other_stream() {
 #[test]
 fn long_query_is_answered_unless_its_stream_is_removed() {
     for is_removed in [false, true] {
-        let (mut cluster, _) = Cluster::with_stream(1);
+        let (mut cluster, _) = Cluster::with(1, r#"{"name":"S","subjects":["a","b"]}"#);
+        let leader = cluster.leader(GROUP);
+        cluster.client_send(leader, InboundKind::Publish, "b", b"first");
+        cluster.wait_for("the first message", |cluster| !cluster.sent.is_empty());
         cluster.publish(MESSAGES, b"old");
-        cluster.worker(1).submit_command(r#"{"delete_message":{"seq":2,"no_erase":true}}"#, 9);
-        cluster.wait_for("the deletion", |cluster| cluster.reply_to(1, 9).is_some());
+        cluster.worker(1).submit_command(PURGE, 9);
+        cluster.wait_for("the purge", |cluster| cluster.reply_to(1, 9).is_some());
+        // The query is long because its answer is: it lists all messages but the first and the last.
+        let deleted = EncodedJson(serde_json::to_vec(&Vec::from_iter(2..=MESSAGES)).unwrap());
         let query = Query::Info(InfoRequest { deleted_details: true, ..InfoRequest::default() });
         cluster.worker(1).execute(Request::Query { group: GROUP, query, id: 7 });
         assert!(cluster.worker(1).replicas.get(GROUP).unwrap().stream().is_reading());
@@ -137,7 +142,7 @@ fn long_query_is_answered_unless_its_stream_is_removed() {
         let has_failed = |event: &StreamEvent| matches!(event, StreamEvent::RequestFailed { request_id: 7, .. });
         cluster.wait_for("the response", |cluster| match is_removed {
             true => cluster.member(1).events.iter().any(has_failed),
-            false => matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.deleted == Some(EncodedJson(b"[2]".into()))),
+            false => matches!(cluster.reply_to(1, 7), Some(Reply::Query(QueryReply::Info(view))) if view.state.deleted.as_ref() == Some(&deleted)),
         });
     }
 }
