@@ -20,6 +20,7 @@ use crate::replicas::table::Replicas;
 use crate::replicas::tasks::Apply;
 use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
+use crate::storage::background::LOAD_POLL_NS;
 use crate::storage::wal::Raft;
 
 /// A node requests digests of about `REQUEST_BYTES` per interval, which bounds the reading at 10 MiB/s.
@@ -76,7 +77,7 @@ struct Scan {
 /// The leader's check that it can supply every message, before another replica gives up its files.
 #[derive(Clone, Copy)]
 enum Verification {
-    Running { next: u64 },
+    Running { next: u64, due_ns: u64 },
     Complete { at_ns: u64 },
 }
 
@@ -121,11 +122,12 @@ impl Scrubber {
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        if self.verifications.values().any(|verification| matches!(verification, Verification::Running { .. })) {
-            return Some(0);
-        }
+        let running = self.verifications.values().find_map(|verification| match verification {
+            Verification::Running { due_ns, .. } => Some(*due_ns),
+            Verification::Complete { .. } => None,
+        });
         let queued = self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns));
-        queued.into_iter().chain((!self.scans.is_empty()).then_some(self.rescan_due_ns)).min()
+        queued.into_iter().chain(running).chain((!self.scans.is_empty()).then_some(self.rescan_due_ns)).min()
     }
 
     fn enqueue(&mut self, group: u32, due_ns: u64) {
@@ -191,7 +193,7 @@ impl Scrubber {
                     bytes += stream.total_consumers() as u64 * CONSUMER_BYTES;
                     stream.request_digest(scan.next, effects);
                 } else {
-                    let next = stream.verify(scan.next);
+                    let next = stream.verify_loaded(scan.next);
                     (scan.next, scan.is_verified) = (next.unwrap_or(0), next.is_none());
                 }
             });
@@ -205,9 +207,10 @@ impl Scrubber {
     /// Verifies one more range for a rebuild that waits.
     fn continue_verification(&mut self, replicas: &mut Replicas, now_ns: u64) {
         for (&group, verification) in &mut self.verifications {
-            if let Verification::Running { next } = *verification {
-                *verification = match replicas.update(group, |stream, _| stream.verify(next)).flatten() {
-                    Some(next) => Verification::Running { next },
+            if let Verification::Running { next: from, .. } = *verification {
+                *verification = match replicas.update(group, |stream, _| stream.verify_loaded(from)).flatten() {
+                    Some(next) if next == from => Verification::Running { next, due_ns: now_ns + LOAD_POLL_NS },
+                    Some(next) => Verification::Running { next, due_ns: now_ns },
                     None => Verification::Complete { at_ns: now_ns },
                 };
                 return;
@@ -230,7 +233,7 @@ impl Scrubber {
             Some(Verification::Complete { at_ns }) if now_ns < at_ns + VERIFIED_NS => return true,
             _ => {}
         }
-        self.verifications.insert(group, Verification::Running { next: 0 });
+        self.verifications.insert(group, Verification::Running { next: 0, due_ns: now_ns });
         false
     }
 

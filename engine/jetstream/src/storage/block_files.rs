@@ -558,18 +558,24 @@ impl BlockStorage for BlockFiles {
         for entry in fs::read_dir(&self.directory).map_err(|error| to_storage_error(&error))? {
             let entry = entry.map_err(|error| to_storage_error(&error))?;
             if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {
-                let length = match self.keys.is_enabled() {
-                    true => self.open_file(name, false).and_then(|file| file.length()),
-                    false => entry.metadata().map(|metadata| metadata.len()),
-                };
-                match length {
-                    // A background thread has removed the file since it was listed.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    length => found.push((name, length.map_err(|error| to_storage_error(&error))?)),
-                }
+                // A background thread may have removed the file since it was listed.
+                found.extend(self.length(name)?.map(|length| (name, length)));
             }
         }
         Ok(found)
+    }
+
+    /// Looks the file up by its name, because a cached descriptor may be that of a deleted file.
+    fn length(&self, name: FileName) -> Result<Option<u64>, StorageError> {
+        let length = match self.keys.is_enabled() {
+            _ if self.presence != Presence::Created => return Ok(None),
+            true => self.open_file(name, false).and_then(|file| file.length()),
+            false => fs::metadata(self.directory.join(name.to_string())).map(|metadata| metadata.len()),
+        };
+        match length {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            length => length.map(Some).map_err(|error| to_storage_error(&error)),
+        }
     }
 }
 

@@ -109,6 +109,10 @@ impl BlockStorage for StreamFiles {
         forward!(self.list())
     }
 
+    fn length(&self, name: FileName) -> Result<Option<u64>, StorageError> {
+        forward!(self.length(name))
+    }
+
     fn resident_bytes(&self) -> u64 {
         forward!(self.resident_bytes())
     }
@@ -180,6 +184,10 @@ impl BlockStorage for Overlay {
 
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.disk.list()
+    }
+
+    fn length(&self, name: FileName) -> Result<Option<u64>, StorageError> {
+        self.disk.length(name)
     }
 
     fn index_cache(&self) -> IndexCache {

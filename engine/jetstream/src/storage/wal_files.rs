@@ -25,7 +25,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::wal::{FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
+use natsfleet_streams::wal::{BackgroundRead, FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
 
 use self::damage::Watch;
 use self::offload::OffloadPolicy;
@@ -40,6 +40,7 @@ use super::file_system::{create_directory, has_holes, overwrite_in_place, FILE_M
 use super::latency::LatencyReport;
 use super::manifest::SharedManifest;
 use super::reserve::{allocate, DiskSize, Reserve};
+use super::task_pool::TaskPool;
 use natsfleet_driver::sys::lock;
 
 /// The name of the WAL's directory within a store.
@@ -84,6 +85,8 @@ pub struct WalDir {
     is_restore_failing: bool,
     payloads: Payloads,
     removals: Removals,
+    /// Reads segments back, to find damage.
+    reader: TaskPool,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
     /// The disk is full, so the space of a removed file is needed at once.
@@ -153,6 +156,7 @@ impl WalDir {
             is_restore_failing: false,
             payloads: Payloads::default(),
             removals: Removals::default(),
+            reader: TaskPool::new("nf-wal-read", 1),
             recycles: true,
             needs_space: false,
             writes_through: false,
@@ -509,6 +513,19 @@ impl WalFiles for WalDir {
         self.segment(segment)
             .and_then(|opened| opened.content.salvage(offset, into))
             .map_err(|error| to_file_error(&error))
+    }
+
+    /// Other segments were written through the page cache, so they are most likely still there.
+    fn start_read(&mut self, segment: u64, offset: u64, length: usize) -> Option<BackgroundRead> {
+        let opened = self.open.get(&segment).filter(|opened| opened.is_direct && self.thread.is_some())?;
+        let (file, read) = (opened.content.file().try_clone().ok()?, BackgroundRead::default());
+        let result = Arc::clone(&read);
+        self.reader.spawn(move || {
+            let mut bytes = vec![0; length];
+            let read = file.read_exact_at(&mut bytes, offset);
+            result.get_or_init(|| if read.is_ok() { bytes } else { Vec::new() });
+        });
+        Some(read)
     }
 
     fn close(&mut self, segment: u64, bytes: u64) {

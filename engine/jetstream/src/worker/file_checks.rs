@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use natsfleet_streams::store::StorageError;
+use natsfleet_streams::wal::ReadMode;
 
 use super::lifecycle::{report_damage, Lifecycle};
 use crate::clock::Clock;
@@ -82,7 +83,8 @@ impl FileChecks {
     /// Runs the next check if it is due.
     pub(super) fn run(&mut self, mut ctx: RepairContext<'_>) {
         if self.clock.elapsed_ns() >= self.due_ns {
-            self.check(&mut ctx, STREAMS_MAX);
+            self.check_wal(ctx.raft, ReadMode::Background);
+            self.check_streams(&mut ctx, STREAMS_MAX);
             self.due_ns = self.clock.elapsed_ns() + INTERVAL_NS;
         }
     }
@@ -90,7 +92,8 @@ impl FileChecks {
     /// Checks everything. Call before the final checkpoints.
     pub(super) fn check_all(&mut self, mut ctx: RepairContext<'_>) {
         self.unchecked.clear();
-        self.check(&mut ctx, usize::MAX);
+        self.check_wal(ctx.raft, ReadMode::Blocking);
+        self.check_streams(&mut ctx, usize::MAX);
         if self.is_rewriting_wal {
             // No stream may rely on the WAL at the next start.
             for group in ctx.replicas.iter().map(|(group, _)| group).collect::<Vec<_>>() {
@@ -117,8 +120,8 @@ impl FileChecks {
         failures.take().into_iter().for_each(|text| self.events.warn(text));
     }
 
-    fn check(&mut self, ctx: &mut RepairContext<'_>, streams_max: usize) {
-        self.check_wal(ctx.raft);
+    /// Checks the next streams and the manifest.
+    fn check_streams(&mut self, ctx: &mut RepairContext<'_>, streams_max: usize) {
         if self.unchecked.is_empty() {
             self.unchecked = ctx.replicas.iter().map(|(group, _)| group).collect();
         }
@@ -131,8 +134,8 @@ impl FileChecks {
         self.log_failures();
     }
 
-    fn check_wal(&mut self, raft: &mut Raft) {
-        let damaged = raft.find_damaged_segments();
+    fn check_wal(&mut self, raft: &mut Raft, mode: ReadMode) {
+        let damaged = raft.find_damaged_segments(mode);
         for &segment in &damaged {
             let file = FileId::Segment(segment);
             self.events.warn(format!("WAL segment {segment} is missing or damaged ({file}); writing the WAL again"));

@@ -9,7 +9,7 @@ use super::types::{GroupId, Notice, PeerId};
 use super::MultiRaft;
 use crate::encoding::binary::{Reader, Writer};
 use crate::wal::{
-    encode_record, read_u32, LogPosition, Record, RecoveryEvent, WalFiles, PREAMBLE_BYTES, WHOLE_SEGMENT,
+    encode_record, read_u32, LogPosition, ReadMode, Record, RecoveryEvent, WalFiles, PREAMBLE_BYTES, WHOLE_SEGMENT,
 };
 
 /// A replica's complete persistent state, except its entries.
@@ -329,8 +329,8 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     /// Returns the segments that were found damaged since the last call. `flush_wal` replaces them.
-    pub fn find_damaged_segments(&mut self) -> BTreeSet<u64> {
-        self.wal.find_damage()
+    pub fn find_damaged_segments(&mut self, mode: ReadMode) -> BTreeSet<u64> {
+        self.wal.find_damage(mode)
     }
 }
 

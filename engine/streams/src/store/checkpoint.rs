@@ -80,7 +80,12 @@ impl<B: BlockStorage> Store<B> {
         }
         opened.warnings.extend(store.take_index_findings());
         store.retire_unreferenced(&files);
-        store.compare_files(&files);
+        let lengths: BTreeMap<FileName, u64> = files.iter().copied().collect();
+        for at in 0..store.segments.len() {
+            let block = store.segments[at].block;
+            let [block, index] = [store.file_of(block), FileName::Index(block)].map(|name| lengths.get(&name).copied());
+            store.compare_files(at, block, index);
+        }
         store.find_stale_records(&files);
         Ok((store, opened))
     }

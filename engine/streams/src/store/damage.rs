@@ -42,6 +42,8 @@ pub(super) struct Damage {
     pub(super) given_up: SeqSet,
     /// The current entry may have been applied before, with those messages.
     pub(super) repeats_entry: bool,
+    /// The active block, while a scan waits for it to be loaded.
+    pub(super) awaited_buffer: Option<u64>,
     /// Lines for the log.
     pub(super) findings: Vec<String>,
 }
@@ -241,43 +243,24 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Notices what reading the messages would not: missing and truncated files, and damage behind the write buffer.
-    pub(super) fn check_files(&mut self) {
-        // A failure to list them says nothing about the files.
-        if let Some(files) = (!self.options.in_memory).then(|| self.blocks.list().ok()).flatten() {
-            self.compare_files(&files);
-            let active = self
-                .segments
-                .len()
-                .checked_sub(1)
-                .filter(|&at| self.has_active_block && self.flushed_end(&self.segments[at]) > 0);
-            if active.is_some_and(|at| self.examine(at).is_ok_and(|examined| !examined.unreadable.is_empty())) {
-                self.damage.suspects.insert(self.tail.block);
-            }
+    /// Notices missing and truncated files of a segment, from the lengths of its block and its index.
+    pub(super) fn compare_files(&mut self, at: usize, block_length: Option<u64>, index_length: Option<u64>) {
+        let (block, written) = (self.segments[at].block, self.flushed_end(&self.segments[at]));
+        let problem = match block_length {
+            None if written > 0 => Some("missing"),
+            Some(length) if length < written && !self.compressed.contains(&block) => Some("too short"),
+            _ => None,
+        };
+        if let Some(problem) = problem.filter(|_| self.segments[at].live > 0) {
+            self.mark_broken(block, problem);
         }
-    }
-
-    pub(super) fn compare_files(&mut self, files: &[(FileName, u64)]) {
-        let lengths: BTreeMap<FileName, u64> = files.iter().copied().collect();
-        for at in 0..self.segments.len() {
-            let (block, written) = (self.segments[at].block, self.flushed_end(&self.segments[at]));
-            let name = self.file_of(block);
-            let problem = match lengths.get(&name) {
-                None if written > 0 => Some("missing"),
-                Some(&length) if length < written && name == FileName::Block(block) => Some("too short"),
-                _ => None,
-            };
-            if let Some(problem) = problem.filter(|_| self.segments[at].live > 0) {
-                self.mark_broken(block, problem);
-            }
-            let segment = &self.segments[at];
-            let is_listed = lengths.get(&FileName::Index(block)) == Some(&index_file::file_bytes(segment));
-            // Loading an evicted index reports the file, and rebuilds the index.
-            if !is_listed && !self.is_checkpointing && self.try_index(segment).is_ok() && segment.has_file() {
-                segment.set_has_file(false);
-                let finding = format!("{} is missing or too short, and is written again", FileName::Index(block));
-                self.damage.findings.push(finding);
-            }
+        let segment = &self.segments[at];
+        let is_listed = index_length == Some(index_file::file_bytes(segment));
+        // Loading an evicted index reports the file, and rebuilds the index.
+        if !is_listed && !self.is_checkpointing && self.try_index(segment).is_ok() && segment.has_file() {
+            segment.set_has_file(false);
+            let finding = format!("{} is missing or too short, and is written again", FileName::Index(block));
+            self.damage.findings.push(finding);
         }
     }
 

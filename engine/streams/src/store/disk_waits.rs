@@ -18,7 +18,7 @@ impl<B: BlockStorage> Store<B> {
         self.awaits_disk.set(false);
     }
 
-    fn pause_unless(&self, is_loaded: bool) -> Result<(), Unfinished> {
+    pub(super) fn pause_unless(&self, is_loaded: bool) -> Result<(), Unfinished> {
         self.awaits_disk.set(!is_loaded);
         is_loaded.then_some(()).ok_or(Unfinished)
     }

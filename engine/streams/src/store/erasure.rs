@@ -152,7 +152,7 @@ impl<B: BlockStorage> Store<B> {
         let length = match self.blocks.resident(name) {
             Some(file) => file.len() as u64,
             None if at.is_some() && !self.options.in_memory => u64::MAX,
-            None => self.blocks.list()?.into_iter().find(|(other, _)| *other == name).map_or(0, |(_, length)| length),
+            None => self.blocks.length(name)?.unwrap_or(0),
         };
         for Range { start, end } in ranges.filter(|range| range.start < length) {
             match self.blocks.erase(name, start, (end.min(length) - start) as usize) {

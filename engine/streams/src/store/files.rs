@@ -192,6 +192,10 @@ pub trait BlockStorage {
     }
     /// All files with their lengths.
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError>;
+    /// Returns the length that `list` would give for one file, or `None` if it does not exist.
+    fn length(&self, name: FileName) -> Result<Option<u64>, StorageError> {
+        Ok(self.list()?.into_iter().find(|(other, _)| *other == name).map(|(_, length)| length))
+    }
     /// Returns the limit that the store's loaded indexes share with those of other stores.
     fn index_cache(&self) -> IndexCache {
         IndexCache::default()

@@ -175,43 +175,4 @@ impl<B: BlockStorage> Store<B> {
             false => self.message(seq),
         }
     }
-
-    /// Reads about `bytes_max` of messages from `from` on, passes them to `visit` and notes the unreadable ones.
-    pub(crate) fn scan(&mut self, from: u64, bytes_max: usize, mut visit: impl FnMut(Message<'_>)) -> Scanned {
-        /// Added to each message's size, which bounds the number of messages in a range.
-        const MESSAGE_OVERHEAD: usize = 128;
-        if from == 0 {
-            self.check_files();
-        }
-        self.drop_caches();
-        let (mut bytes, mut next, mut is_complete) = (0, self.next_from(from), true);
-        while let Some(seq) = next.filter(|_| bytes < bytes_max) {
-            bytes += MESSAGE_OVERHEAD;
-            match self.message(seq) {
-                Ok(Some(message)) => {
-                    bytes += message.subject.len() + message.headers.len() + message.payload.len();
-                    visit(message);
-                }
-                Ok(None) => {}
-                Err(_) => is_complete = false,
-            }
-            next = self.next_from(seq + 1);
-        }
-        self.drop_caches();
-        self.add_work((bytes / 32) as u64);
-        if let Some(seq) = next {
-            // The next call then does not wait for the disk.
-            self.load_from(seq, bytes_max as u32);
-        }
-        Scanned { next, is_complete }
-    }
-}
-
-/// The result of [`Store::scan`].
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Scanned {
-    /// The first message after the range.
-    pub(crate) next: Option<u64>,
-    /// Every message in the range was readable.
-    pub(crate) is_complete: bool,
 }

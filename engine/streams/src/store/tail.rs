@@ -118,6 +118,11 @@ impl Tail {
         self.bytes.capacity()
     }
 
+    /// Returns the buffered bytes that are also in the file, after their block offset.
+    pub(super) fn flushed(&self) -> (u64, &[u8]) {
+        (self.start, &self.bytes[..self.written])
+    }
+
     /// Returns the block offset up to which data is flushed.
     pub(super) fn written_to(&self) -> u64 {
         self.start + self.written as u64

@@ -6,6 +6,7 @@
 
 use super::command_records::{CommandRecord, CommandV1};
 use super::consumer_commands;
+use super::log_progress::PartialDigest;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
@@ -32,6 +33,7 @@ pub(super) struct Cursor {
     initial_search: InitialSearch,
     /// The ranges that the current batch of an import has removed.
     removed_ranges: usize,
+    digest: Option<Box<PartialDigest>>,
 }
 
 /// With more consumer records than this waiting for the log, the leader neither delivers nor accepts acks.
@@ -173,7 +175,9 @@ impl<B: BlockStorage> Stream<B> {
             }
             RecordKind::Time => {
                 if let Some(from) = Reader(body).u64() {
-                    log.compute_digest(index, from, contents);
+                    let digest = cursor.digest.get_or_insert_with(|| Box::new(PartialDigest::begin(contents, from)));
+                    log.digest = Some(digest.finish(contents.store_mut(), index, step)?);
+                    cursor.digest = None;
                 }
             }
             RecordKind::Deliveries => contents.apply_deliveries(Reader(body), step, ctx)?,

@@ -4,10 +4,7 @@ use natsfleet_core::collections::hash::siphash;
 
 use crate::encoding::binary::Reader;
 use crate::retention::Contents;
-use crate::store::{BlockStorage, Store};
-
-/// Bytes of messages in one digest.
-pub(super) const DIGEST_RANGE_BYTES: usize = 1 << 20;
+use crate::store::{BlockStorage, Scan, Step, Store, Unfinished};
 
 /// A replica's hash at one entry, which detects divergence between replicas.
 ///
@@ -50,11 +47,6 @@ impl LogProgress {
         self.applied = index;
     }
 
-    /// Hashes the consumers and the messages starting at `from`, at entry `index`.
-    pub(super) fn compute_digest(&mut self, index: u64, from: u64, contents: &mut Contents<impl BlockStorage>) {
-        self.digest = Some(hash_content(contents, index, from));
-    }
-
     /// Adds the totals after the current entry to the running hash.
     pub(super) fn end_entry(&mut self, store: &Store<impl BlockStorage>) {
         let totals = store.totals();
@@ -84,16 +76,37 @@ impl LogProgress {
     }
 }
 
-pub(super) fn hash_content(contents: &mut Contents<impl BlockStorage>, entry: u64, from: u64) -> Digest {
-    let totals = contents.store().totals();
-    let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
-    contents.consumers_mut().write_digest(&mut state);
-    let mut hash = siphash((0, 0), &state);
-    let scanned = contents.store_mut().scan(from, DIGEST_RANGE_BYTES, |message| {
-        hash = siphash((hash, message.seq), message.subject);
-        hash = siphash((hash, message.time_ns as u64), message.headers);
-        hash = siphash((hash, 0), message.payload);
-    });
-    let (is_complete, next) = (scanned.is_complete, scanned.next);
-    Digest { entry, hash, is_complete, from, next: next.unwrap_or(totals.last_seq + 1), is_last: next.is_none() }
+/// A digest that may be waiting for the disk.
+#[derive(Debug)]
+pub(super) struct PartialDigest {
+    from: u64,
+    hash: u64,
+    scan: Scan,
+}
+
+impl PartialDigest {
+    /// Hashes the totals and the consumers. The range of messages starts at `from`.
+    pub(super) fn begin(contents: &mut Contents<impl BlockStorage>, from: u64) -> Self {
+        let totals = contents.store().totals();
+        let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
+        contents.consumers_mut().write_digest(&mut state);
+        Self { from, hash: siphash((0, 0), &state), scan: Scan::new(from) }
+    }
+
+    /// Hashes the rest of the range, and returns the digest for the request in `entry`.
+    pub(super) fn finish(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        entry: u64,
+        step: Step,
+    ) -> Result<Digest, Unfinished> {
+        let Self { from, hash, scan } = self;
+        let next = store.scan(scan, step, |message| {
+            *hash = siphash((*hash, message.seq), message.subject);
+            *hash = siphash((*hash, message.time_ns as u64), message.headers);
+            *hash = siphash((*hash, 0), message.payload);
+        })?;
+        let (is_last, next) = (next.is_none(), next.unwrap_or(store.totals().last_seq + 1));
+        Ok(Digest { entry, hash: *hash, is_complete: scan.is_complete, from: *from, next, is_last })
+    }
 }

@@ -3,10 +3,13 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use crate::formats::PayloadFileName;
+
+/// The bytes of a read on another thread, once it has ended. There are none after an error.
+pub type BackgroundRead = Arc<OnceLock<Vec<u8>>>;
 
 /// A failed file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,6 +166,12 @@ pub trait WalFiles {
 
     /// Reads into `buffer` from `offset` and returns the number of bytes read.
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError>;
+
+    /// Starts a `read` on another thread, which also leaves the bytes in the page cache. Returns `None` if the caller
+    /// should read them itself.
+    fn start_read(&mut self, _segment: u64, _offset: u64, _length: usize) -> Option<BackgroundRead> {
+        None
+    }
 
     /// Ends writing to a segment. Space after `bytes` may be released.
     fn close(&mut self, segment: u64, bytes: u64);

@@ -14,9 +14,10 @@ mod segment;
 pub(crate) mod tests;
 mod writer;
 
-pub use files::{FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
+pub use files::{BackgroundRead, FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
 pub use payloads::{PayloadRef, EXTERNAL_BYTES_MIN};
 pub use record::{encode_record, encoded_size, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
+pub use scrub::ReadMode;
 pub use segment::PREAMBLE_BYTES;
 pub use writer::{LogPosition, Wal};

@@ -242,7 +242,7 @@ fn open_wal_reads_back_changed_segments() {
     let (files, mut wal) = tracked_wal();
     let mut damaged = |change| {
         files.changes.lock().unwrap().extend([1, 2, 3].map(|segment| (segment, change)));
-        (0..4).flat_map(|_| wal.find_damage()).collect::<Vec<_>>()
+        (0..4).flat_map(|_| wal.find_damage(ReadMode::Background)).collect::<Vec<_>>()
     };
     assert!(damaged(SegmentChange::Touched).is_empty());
     files.modify(2, |content| content[PREAMBLE_BYTES + 30_500] ^= 1);
@@ -255,10 +255,51 @@ fn busy_wal_notices_an_older_copy() {
     let (files, mut wal) = tracked_wal();
     let old = files.files.lock().unwrap()[&3].clone();
     write(&mut wal, 121, 121).unwrap();
-    assert!(wal.find_damage().is_empty());
+    assert!(wal.find_damage(ReadMode::Background).is_empty());
     files.modify(3, |content| *content = old);
     write(&mut wal, 122, 122).unwrap();
-    assert_eq!(Vec::from_iter(wal.find_damage()), [3]);
+    assert_eq!(Vec::from_iter(wal.find_damage(ReadMode::Background)), [3]);
+}
+
+fn wal_with_background_reads() -> (MemoryFiles, Wal<MemoryFiles>) {
+    let files = MemoryFiles { started_reads: Some(Default::default()), ..MemoryFiles::default() };
+    let mut wal = wal_with_records(&files, 120);
+    wal.files().reads = 0;
+    (files, wal)
+}
+
+#[test]
+fn busy_wal_leaves_its_probes_to_another_thread_until_the_shutdown() {
+    for last_mode in [ReadMode::Background, ReadMode::Blocking] {
+        let (files, mut wal) = wal_with_background_reads();
+        let mut old = Vec::new();
+        for index in 121..=125 {
+            old = files.files.lock().unwrap()[&3].clone();
+            write(&mut wal, index, index).unwrap();
+            assert!(wal.find_damage(ReadMode::Background).is_empty());
+            files.finish_reads();
+        }
+        files.modify(3, |content| *content = old);
+        assert!((0..3).all(|_| wal.find_damage(ReadMode::Background).is_empty()) && wal.files().reads == 0);
+        if last_mode == ReadMode::Background {
+            files.finish_reads();
+        }
+        assert_eq!(Vec::from_iter(wal.find_damage(last_mode)), [3]);
+    }
+}
+
+#[test]
+fn idle_wal_reads_back_only_what_another_thread_has_loaded() {
+    let (files, mut wal) = wal_with_background_reads();
+    files.modify(2, |content| content[PREAMBLE_BYTES + 30_500] ^= 1);
+    files.changes.lock().unwrap().extend([1, 2, 3].map(|segment| (segment, SegmentChange::Written)));
+    assert!((0..4).all(|_| wal.find_damage(ReadMode::Background).is_empty()) && wal.files().reads == 0);
+    let damaged = (0..8).flat_map(|_| {
+        files.finish_reads();
+        wal.find_damage(ReadMode::Background)
+    });
+    assert_eq!(Vec::from_iter(damaged), [2]);
+    assert!(files.started_reads.unwrap().lock().unwrap().is_empty());
 }
 
 /// Writes record 1, and has records 2 to 4 in flight together.
@@ -280,7 +321,7 @@ fn overlapping_writes_share_no_sector_and_their_gaps_are_no_damage() {
         assert_eq!(wal.poll(5), std::task::Poll::Ready(Some(Ok(position))));
     }
     files.changes.lock().unwrap().push((positions[0].segment, SegmentChange::Touched));
-    assert!((0..4).all(|_| wal.find_damage().is_empty()));
+    assert!((0..4).all(|_| wal.find_damage(ReadMode::Background).is_empty()));
     assert_eq!(open(&files).1, Recovered { indexes: vec![1, 2, 3, 4], ..Recovered::default() });
 }
 

@@ -195,3 +195,41 @@ fn backups_and_snapshots() {
         std::iter::from_fn(next_chunk).collect::<Vec<_>>()
     });
 }
+
+#[test]
+fn scrubbing() {
+    check("digest", |leader| {
+        let (Leader { stream, out, .. }, mut entry) = (&mut *leader, EntryBuilder::new(MESSAGES * SECOND));
+        stream.request_digest(0, out);
+        entry.push_records(&std::mem::take(&mut out.propose));
+        let (step, index) = (stream.store().begin_step(STEP_WORK), stream.applied() + 1);
+        stream.apply_within(step, index, &entry.into_bytes().into(), out);
+        leader.settle();
+        leader.stream.digest().unwrap()
+    });
+    check("verification", |Leader { stream, cache, .. }| {
+        let mut next = Some(0);
+        while let Some(from) = next {
+            next = stream.verify_loaded(from);
+            cache.finish_loads();
+        }
+        assert!(cache.cold.borrow().iter().all(|name| !matches!(name, FileName::Block(_) | FileName::Compressed(_))));
+        assert!(!stream.needs_repair() && !stream.store().awaits_disk());
+    });
+}
+
+#[test]
+fn scan_loads_the_active_block_before_it_compares_the_write_buffer() {
+    let disk = ColdDisk::default();
+    let cache = Rc::clone(&disk.cache);
+    let mut stream = Stream::open(setup(), config(json!({})), disk).unwrap().0;
+    let (mut entry, mut run) = (EntryBuilder::new(SECOND), Vec::new());
+    InboundMessage { subject: b"a.x", ..InboundMessage::default() }.write(&mut run);
+    entry.push_publishes(&run);
+    stream.apply(1, &entry.into_bytes(), &mut Effects::default());
+    stream.checkpoint().unwrap();
+    cache.cold.borrow_mut().insert(FileName::Block(0));
+    assert_eq!(stream.verify_loaded(0), Some(0));
+    cache.finish_loads();
+    assert_eq!((stream.verify_loaded(0), stream.needs_repair()), (None, false));
+}

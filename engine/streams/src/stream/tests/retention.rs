@@ -6,8 +6,8 @@ use natsfleet_core::collections::hash::Rng;
 use serde_json::json;
 
 use super::{config, setup, Harness};
-use crate::store::MemoryBlocks;
-use crate::stream::log_progress::hash_content;
+use crate::store::{MemoryBlocks, Step};
+use crate::stream::log_progress::PartialDigest;
 use crate::stream::{Effects, InboundKind, Stream};
 
 const ACK_WAIT_NS: i64 = 30_000_000_000;
@@ -197,7 +197,9 @@ fn retention_matches_model() {
         }
         let mut follower = run.empty_stream();
         run.harness.log.iter().zip(1..).for_each(|(data, index)| follower.apply(index, data, &mut Effects::default()));
-        let digest = |stream: &mut Stream<_>| hash_content(&mut stream.contents, stream.log.applied(), 0);
+        let digest = |stream: &mut Stream<_>| {
+            PartialDigest::begin(&mut stream.contents, 0).finish(stream.contents.store_mut(), 0, Step::UNLIMITED)
+        };
         assert_eq!(digest(&mut follower), digest(&mut run.harness.stream), "seed {seed}");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use crate::formats::PayloadFileName;
-use crate::wal::{FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
+use crate::wal::{BackgroundRead, FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
 
 /// Clones share the same files.
 #[derive(Debug, Clone, Default)]
@@ -22,12 +22,29 @@ pub(crate) struct MemoryFiles {
     pub is_stalled: bool,
     /// Writes run in the background, and complete when polled.
     pub is_deferred: bool,
+    /// The background reads that wait for `finish_reads`, if there are such reads at all.
+    pub started_reads: Option<Arc<Mutex<Vec<StartedRead>>>>,
+    /// The number of calls to `read`.
+    pub reads: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct StartedRead {
+    segment: u64,
+    range: std::ops::Range<usize>,
+    result: BackgroundRead,
 }
 
 impl MemoryFiles {
     /// Changes the content of a segment.
     pub fn modify(&self, segment: u64, change: impl FnOnce(&mut Vec<u8>)) {
         change(self.files.lock().unwrap().get_mut(&segment).unwrap());
+    }
+
+    pub fn finish_reads(&self) {
+        for StartedRead { segment, range, result } in self.started_reads.as_ref().unwrap().lock().unwrap().drain(..) {
+            result.set(self.files.lock().unwrap()[&segment][range].to_vec()).unwrap();
+        }
     }
 
     pub fn set_full(&self, full: bool) {
@@ -96,7 +113,14 @@ impl WalFiles for MemoryFiles {
         }
     }
 
+    fn start_read(&mut self, segment: u64, offset: u64, length: usize) -> Option<BackgroundRead> {
+        let (range, result) = (offset as usize..offset as usize + length, BackgroundRead::default());
+        self.started_reads.as_ref()?.lock().unwrap().push(StartedRead { segment, range, result: Arc::clone(&result) });
+        Some(result)
+    }
+
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
+        self.reads += 1;
         let files = self.files.lock().unwrap();
         let from = files.get(&segment).and_then(|content| content.get(offset as usize..)).unwrap_or_default();
         let read = from.len().min(buffer.len());
