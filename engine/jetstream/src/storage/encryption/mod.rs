@@ -92,8 +92,10 @@ impl EncryptedFile {
     /// `Unsupported` if a later release wrote it.
     pub(crate) fn new(file: File, id: FileId, keys: &Keys) -> io::Result<Self> {
         let mut start = [0; file_key::HEADER_BYTES];
-        let read = read_full(&file, &mut start, 0)?;
-        let (start, all) = (&start[..read], keys.all());
+        let all = keys.all();
+        // Without keys, the worker opens a file to find out whether reading it would wait for the disk.
+        let read = if all.is_empty() { 0 } else { read_full(&file, &mut start, 0)? };
+        let start = &start[..read];
         let layout = if all.is_empty() {
             Layout::Plain
         } else if let Some(key) = FileKey::open(start, &all, &id.to_string()) {

@@ -335,3 +335,11 @@ fn small_wal_writes_stay_within_recycled_segments() {
     let (_, found) = open_wal(&temp, &keys);
     assert_eq!(found, Recovered { indexes: (found.indexes[0]..1500).collect(), is_corrupt: false });
 }
+
+#[test]
+fn file_is_opened_without_a_read_if_there_are_no_keys() {
+    let temp = TempDir::new("unread");
+    let unreadable = File::create(temp.block()).unwrap();
+    assert!(unreadable.read_at(&mut [0], 0).is_err());
+    assert!(EncryptedFile::new(unreadable, ID, &Keys::default()).unwrap().is_current());
+}
