@@ -227,7 +227,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         context=None if settings.standalone else context,
     )
     rpc_server = RpcServer(
-        RpcHandlers(registry, store, meta, info_builder),
+        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index),
         leaders,
         meta,
         reconciler,
@@ -295,14 +295,14 @@ def build_api(core: Core) -> Api:
             info_builder=core.info_builder,
             capacity=capacity,
             settings=settings,
-            machine=core.meta.machine,
+            meta=core.meta,
             interest=core.interest,
             metadata=MetadataCheck(
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),
         ),
         ClusterHandlers(
-            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise
+            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise, log
         ),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),

@@ -16,7 +16,7 @@ from services.jetstream_node.consumers.filters import (
     split_by_token,
     tokenize,
 )
-from services.jetstream_node.schema.config import ConsumerConfig, ReplicaRule, StreamConfig
+from services.jetstream_node.schema.config import ConsumerConfig, ReplicaRule, StreamConfig, StreamConsumerLimits
 from services.jetstream_node.schema.errors import ApiError
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -99,6 +99,16 @@ def _descend(by_token: dict[str, Group], nodes: list[_Node], limit: WorkLimit) -
     yield from ((by_token[token], children) for token, children in matching.items())
 
 
+class ComingLimits(Struct, frozen=True):
+    """The meta leader has checked the consumers against these limits, and is about to commit them."""
+
+    limits: StreamConsumerLimits
+    version: int
+    """The version of the stream's assignment before that commit."""
+    deadline_s: float
+    """After this time, the update has most likely failed."""
+
+
 class ConsumerIndex(Struct, eq=False, gc=False):
     """The consumers of a stream that this node leads. The names and filters are indexed from their first use on.
 
@@ -106,6 +116,7 @@ class ConsumerIndex(Struct, eq=False, gc=False):
     conflicts. The consumers of mirrors and sources never do.
     """
 
+    coming_limits: ComingLimits | None = None
     _configs: dict[str, ConsumerConfig] = {}
     _pending: dict[str, ConsumerConfig] = {}
     _counted: dict[ReplicaRule, int] = {}
@@ -132,6 +143,11 @@ class ConsumerIndex(Struct, eq=False, gc=False):
             del self._names[bisect_left(self._names, name)]
         if self._filters is not None:
             self._filters.remove(_claimed_filters(config))
+
+    def find_exceeding(self, limits: StreamConsumerLimits) -> dict[str, ConsumerConfig]:
+        """Return the existing and pending consumers that are above these limits."""
+        consumers = (*self._configs.items(), *self._pending.items())
+        return {name: config for name, config in consumers if limits.are_exceeded_by(config)}
 
     def add_pending(self, name: str, config: ConsumerConfig) -> None:
         """Note the start of a creation or update. There is at most one for each name."""

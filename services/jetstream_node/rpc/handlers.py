@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
+import trio
 from msgspec.structs import asdict
 
 from services.jetstream_node.backup.consumers import CreateStep
 from services.jetstream_node.backup.loader import load_batch
+from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.rpc import messages
@@ -34,11 +36,22 @@ from services.shared.wire.go_json.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
+LIMITS_COMMIT_S: Final = 3.0
+"""A consumer waits this long for new `consumer_limits`, so its client still gets an answer within five seconds."""
+
 
 class RpcHandlers:
     """Executes calls from this node and its peers."""
 
-    def __init__(self, registry: Registry, store: WorkerClient, meta: MetaStore, info_builder: InfoBuilder) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        store: WorkerClient,
+        meta: MetaStore,
+        info_builder: InfoBuilder,
+        consumer_index: Callable[[Stream], ConsumerIndex],
+    ) -> None:
+        self._consumer_index = consumer_index
         self._registry = registry
         self._store = store
         self._meta = meta
@@ -111,18 +124,20 @@ class RpcHandlers:
             case messages.GetUsage():
                 state = (await self._store.query(group, queries.InfoRequest())).state
                 return _describe_usage(*registered, state.bytes)
-            case messages.GetConsumers(exceeding):
-                return messages.ConsumerConfigs(_describe_consumers(stream, exceeding))
+            case messages.GetConsumers(StreamConsumerLimits() as limits):
+                return messages.ConsumerConfigs(_check_limits(stream, self._consumer_index(stream), limits))
+            case messages.GetConsumers():
+                return messages.ConsumerConfigs({name: asdict(each.config) for name, each in stream.consumers.items()})
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}")
 
 
-def _describe_consumers(stream: Stream, exceeding: StreamConsumerLimits | None) -> dict[str, JsonObject]:
-    if exceeding is None:
-        return {name: asdict(consumer.config) for name, consumer in stream.consumers.items()}
+def _check_limits(stream: Stream, index: ConsumerIndex, limits: StreamConsumerLimits) -> dict[str, JsonObject]:
+    """Return the consumers above new limits. If there is none, such a consumer waits for the outcome of the update."""
+    if not (exceeding := index.find_exceeding(limits)):
+        index.coming_limits = ComingLimits(limits, stream.assignment.version, trio.current_time() + LIMITS_COMMIT_S)
     return {
-        name: {"inactive_threshold": each.config.inactive_threshold, "max_ack_pending": each.config.max_ack_pending}
-        for name, each in stream.consumers.items()
-        if exceeding.are_exceeded_by(each.config)
+        name: {"inactive_threshold": config.inactive_threshold, "max_ack_pending": config.max_ack_pending}
+        for name, config in exceeding.items()
     }
 
 

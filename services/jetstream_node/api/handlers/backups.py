@@ -164,6 +164,8 @@ class BackupHandlers:
         except ApiError as cause:
             # The entry that completes the restore may still be committed.
             error = build_abort_error() if cause.err_code == ErrorCode.UNAVAILABLE and not is_loaded else cause
+            if stream.group not in self._assigner.restoring:
+                error = ApiError(ErrorCode.STREAM_NOT_FOUND, "the stream was deleted during the restore")
             self._log.warn(f"JetStream cannot restore stream '{account.name} > {stream.name}': {error.description}")
             self._assigner.restoring.discard(stream.group)
             with suppress(ApiError):  # the next meta leader deletes it

@@ -26,6 +26,7 @@ from services.jetstream_node.streams.advisories import Advisory, server_removed
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
+from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -42,8 +43,10 @@ class ClusterHandlers:
         nodes: Membership,
         settings: NodeSettings,
         advise: Callable[[int, Advisory], None],
+        log: Logger,
     ) -> None:
         self._advise = advise
+        self._log = log
         self._transfers = transfers
         self._meta = meta
         self._assigner = assigner
@@ -84,6 +87,7 @@ class ClusterHandlers:
 
     async def evacuate_peer(self, request: Request) -> Success:
         """Replace one of a stream's peers. The old peer keeps its replica until the new one has caught up."""
+        await self._mover.measure()
         async with self._assigner.lock.hold():
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.evacuate_peer(request.account, stream, node_id, now=request.now)
@@ -92,6 +96,7 @@ class ClusterHandlers:
 
     async def remove_peer(self, request: Request) -> Success:
         """Like `evacuate_peer`, but a stream without a quorum resumes without the peer if that is down."""
+        await self._mover.measure()
         async with self._assigner.lock.hold():
             node_id, stream = self._parse_host(request), request.stream()
             await self._mover.remove_peer(request.account, stream, node_id, now=request.now)
@@ -121,6 +126,7 @@ class ClusterHandlers:
     async def move_account_stream(self, request: Request) -> StreamInfo:
         """Move any account's stream off a server, or off its first peer if the request names none."""
         params = decode_optional(request.body, bodies.MoveStream, strict=self._settings.options.strict)
+        await self._mover.measure()
         async with self._assigner.lock.hold():
             request = self._in_named_account(request)
             stream = request.stream()
@@ -191,5 +197,5 @@ class ClusterHandlers:
 
     async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
-        await delete_streams_of(request.args[0], self._registry, self._assigner)
+        await delete_streams_of(request.args[0], self._registry, self._assigner, self._log)
         return Initiated()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+import trio
 from msgspec.structs import astuple, replace
 
 from services.jetstream_node.api.handlers import bodies
@@ -11,8 +12,7 @@ from services.jetstream_node.api.handlers.metadata_check import MetadataCheck
 from services.jetstream_node.api.handlers.request import Request, WithHeaders
 from services.jetstream_node.api.handlers.responses import LIST_PAGE, NAMES_PAGE, ConsumerPage, Empty, Success, paginate
 from services.jetstream_node.consumers import sourcing, validation
-from services.jetstream_node.consumers.index import ConsumerIndex
-from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.config import ConsumerConfig, count_consumer_replicas, with_api_level
@@ -20,6 +20,7 @@ from services.jetstream_node.schema.decoding import decode, decode_optional, is_
 from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.info import ConsumerInfo
 from services.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
+from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
@@ -51,11 +52,11 @@ class ConsumerHandlers:
         capacity: Capacity,
         settings: NodeSettings,
         metadata: MetadataCheck,
-        machine: MetaStateMachine,
+        meta: MetaStore,
         interest: InterestWatches,
     ) -> None:
         self._interest = interest
-        self._machine = machine
+        self._meta = meta
         self._lifecycle = lifecycle
         self._store = store
         self._info_builder = info_builder
@@ -111,7 +112,7 @@ class ConsumerHandlers:
         account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
         token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
         check_identity(stream, config, request.headers)
-        if self._machine.store_format < SOURCING_FORMAT:
+        if self._meta.machine.store_format < SOURCING_FORMAT:
             config = sourcing.adapt_to_format_1(config, stream=stream)
         config = sourcing.adapt_config(config, stream=stream, token=token)
         await self._metadata.check(account, stream, config)
@@ -124,6 +125,9 @@ class ConsumerHandlers:
             pedantic=params.pedantic,
             existing=existing.config if existing else None,
         )
+        if (coming := index.coming_limits) is not None and coming.limits.are_exceeded_by(config):
+            await self._wait_for_limits(stream, index, coming)
+            return await self._create(request, params)
         read_scope.check_consumer(config, stream.config)
         if existing is None:
             if action == "update":
@@ -156,6 +160,13 @@ class ConsumerHandlers:
                 account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
             )
         return _add_identity(info, stream, is_wanted=config.direct or config.sourcing)
+
+    async def _wait_for_limits(self, stream: Stream, index: ConsumerIndex, coming: ComingLimits) -> None:
+        """Wait until an update of `consumer_limits` is applied, or has most likely failed."""
+        timeout_s = max(coming.deadline_s - trio.current_time(), 0.0)
+        await self._meta.wait_for(lambda: stream.assignment.version > coming.version, timeout_s=timeout_s)
+        if index.coming_limits is coming:
+            index.coming_limits = None
 
     def _effective_limits(self, account: Account, stream: Stream, config: ConsumerConfig) -> JetStreamLimits:
         """Return the stricter of the server's and the account's limits."""

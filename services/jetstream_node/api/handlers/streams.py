@@ -24,7 +24,7 @@ from services.jetstream_node.api.handlers.staged_streams import StagedStreams, p
 from services.jetstream_node.api.handlers.usage_collector import UsageCollector
 from services.jetstream_node.api.meta_leader.assignment_lock import Mode
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
-from services.jetstream_node.api.meta_leader.moves import StreamMover
+from services.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -54,6 +54,12 @@ _MUTUALLY_EXCLUSIVE: Final = (
 class _ValidCreate(NamedTuple):
     config: StreamConfig
     existing: Stream | None
+
+
+def _find_new_limits(stream: Stream, config: StreamConfig) -> StreamConsumerLimits | None:
+    """Return the `consumer_limits` of an update if the stream's consumers have to be checked against them."""
+    is_new = config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits)
+    return config.consumer_limits if is_new and not is_staged(stream.config) else None
 
 
 class StreamHandlers:
@@ -179,17 +185,25 @@ class StreamHandlers:
     async def update(self, request: Request) -> StreamInfo:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
-        account = request.account
-        async with self._assigner.account_locks[account.number].hold():
-            await self._check_consumer_limits(request, params)
-            async with self._assigner.lock.hold():
+        account, is_prepared = request.account, False
+        while True:
+            async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
                 if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
                     config = self._staged.validate_update(request, staged, params.to_config())
                 else:
                     config = self._validate_update(request, params)
                 stream = request.stream()
-                move = await self._mover.plan_update(stream, config)
-                await self._assigner.update(account, stream, config, now=request.now, move=move)
+                needs_sizes, limits = changes_peers(stream.config, config), _find_new_limits(stream, config)
+                if is_prepared or not (needs_sizes or limits):
+                    move = await self._mover.plan_update(stream, config)
+                    await self._assigner.update(account, stream, config, now=request.now, move=move)
+                    break
+            # Other nodes may not answer for seconds, so no lock is held meanwhile.
+            if needs_sizes:
+                await self._mover.measure()
+            if limits:
+                await self._check_consumer_limits(stream, limits)
+            is_prepared = True
         return await self._assigner.fetch_updated_info(stream, now=request.now)
 
     def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
@@ -205,19 +219,9 @@ class StreamHandlers:
         validation.check_subject_overlap(config, account.overlap_candidates(config))
         return config
 
-    async def _check_consumer_limits(self, request: Request, params: bodies.StreamConfigRequest) -> None:
-        """Reject new `consumer_limits` that an existing consumer would exceed.
-
-        The stream's leader may not answer for seconds, so the caller must not hold the assigner's lock.
-        """
-        stream, limits = request.account.streams.get(request.args[0]), params.consumer_limits
-        if (
-            stream is None
-            or is_staged(stream.config)
-            or limits in (StreamConsumerLimits(), stream.config.consumer_limits)
-        ):
-            return
-        self._validate_update(request, params)  # its errors come first
+    async def _check_consumer_limits(self, stream: Stream, limits: StreamConsumerLimits) -> None:
+        """Reject new `consumer_limits` that an existing consumer would exceed."""
+        self._mover.check_quorum(stream)
         consumers = await self._rpc.call_leader(stream.group, messages.GetConsumers(exceeding=limits))
         if names := consumers.find_exceeding(limits):
             raise ApiError(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(names)}")

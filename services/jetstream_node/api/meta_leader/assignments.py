@@ -73,7 +73,7 @@ class StreamAssigner:
         self.account_locks: Final[defaultdict[int, AssignmentLock]] = defaultdict(AssignmentLock)
         """Taken before `lock`, so that accounts take turns however many requests each has queued."""
         self.restoring: Final[set[int]] = set()
-        """The groups into which this process is restoring a backup."""
+        """The groups into which this process is restoring a backup, and which no request has deleted."""
 
     async def create(
         self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
@@ -199,6 +199,7 @@ class StreamAssigner:
                     return False
                 hosts = stream.assignment.hosts
                 await self._meta.commit(entries.DeleteStream(account.name, name))
+                self.restoring.discard(stream.group)
             await self._rpc.wait_removed(stream.group, hosts)
         return True
 

@@ -31,17 +31,24 @@ class MoveCommitter:
         self._rpc = rpc
         self._registry = registry
         self._measured_s = -math.inf
+        self._measuring = trio.Lock()
 
     async def measure(self) -> None:
-        """Ask the leaders for the sizes of all streams, unless they have just been asked."""
-        if trio.current_time() < self._measured_s + SIZES_VALID_S:
-            return
-        usages: dict[int, Usage] = {}
-        with trio.move_on_after(MEASURE_TIMEOUT_S):  # a node hangs, and the earlier sizes must do
-            usages = await self._rpc.call_leaders(list(self._registry.by_group), GetUsage())
-        streams = (stream for _, stream in self._registry.by_group.values())
-        self._selector.sizes.update(streams, {group: usage.bytes for group, usage in usages.items()})
-        self._measured_s = trio.current_time()
+        """Ask the leaders for the sizes of all streams, unless they have just been asked.
+
+        A node may hang, so this takes the assigner's lock only to record the sizes. The caller must not hold it.
+        """
+        async with self._measuring:
+            if trio.current_time() < self._measured_s + SIZES_VALID_S:
+                return
+            usages: dict[int, Usage] = {}
+            with trio.move_on_after(MEASURE_TIMEOUT_S):  # a node hangs, and the earlier sizes must do
+                usages = await self._rpc.call_leaders(list(self._registry.by_group), GetUsage())
+            # The update would forget the reservation of a move that is planned but not committed.
+            async with self._assigner.lock.hold():
+                streams = (stream for _, stream in self._registry.by_group.values())
+                self._selector.sizes.update(streams, {group: usage.bytes for group, usage in usages.items()})
+            self._measured_s = trio.current_time()
 
     def reserve(self, stream: Stream, move: Move) -> list[int]:
         """Count a stream's size on its new nodes until the next measurement, and return those nodes."""
@@ -70,15 +77,14 @@ class MoveCommitter:
                 self._selector.pending.record(config, added, -1)
 
         for start in range(0, len(groups), MOVES_AT_ONCE):
-            async with self._assigner.lock.hold():
-                await self.measure()
-                async with trio.open_nursery() as nursery:
-                    for group in groups[start : start + MOVES_AT_ONCE]:
-                        if (registered := self._registry.by_group.get(group)) and (move := plan(*registered)):
-                            account, stream = registered
-                            added = self.reserve(stream, move)
-                            self._selector.pending.record(stream.config, added, 1)
-                            nursery.start_soon(commit, account, stream, move, added)
+            await self.measure()
+            async with self._assigner.lock.hold(), trio.open_nursery() as nursery:
+                for group in groups[start : start + MOVES_AT_ONCE]:
+                    if (registered := self._registry.by_group.get(group)) and (move := plan(*registered)):
+                        account, stream = registered
+                        added = self.reserve(stream, move)
+                        self._selector.pending.record(stream.config, added, 1)
+                        nursery.start_soon(commit, account, stream, move, added)
             if failures:
                 raise failures[0]
 

@@ -1,7 +1,7 @@
 """Changes the placement of existing streams. Runs on the meta leader.
 
 A change is a desired state (ADR-0063). It is refused at once, or it stays in the meta state until it is reached or
-replaced. Callers hold the assigner's lock, unless a method says otherwise.
+replaced. Callers call `measure` and then hold the assigner's lock, unless a method says otherwise.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ NAMES_MAX: Final = 10
 """The number of streams that an error names."""
 
 
+def changes_peers(old: StreamConfig, new: StreamConfig) -> bool:
+    """Return whether an update has a new replica count or placement."""
+    return new.num_replicas != old.num_replicas or new.placement != old.placement
+
+
 class StreamMover:
     """Plans and commits moves."""
 
@@ -48,25 +53,31 @@ class StreamMover:
         self._rpc = rpc
         self._commits = MoveCommitter(assigner, selector, rpc, registry)
 
+    async def measure(self) -> None:
+        """Refresh the sizes by which moves are placed. The caller must not hold the lock."""
+        await self._commits.measure()
+
     async def plan_update(self, stream: Stream, config: StreamConfig) -> Move | None:
         """Return the move that a new replica count or placement needs, otherwise None.
 
         Raise ApiError if the peers, new or unchanged, cannot take the stream with this configuration.
         """
         scales = config.num_replicas != stream.config.num_replicas
-        moves = config.placement != stream.config.placement
-        if scales and moves:
+        if scales and config.placement != stream.config.placement:
             raise ApiError(ErrorCode.MOVE_AND_SCALE)
-        if scales or moves:
-            await self._commits.measure()
+        if changes_peers(stream.config, config):
             move = await self._plan_scaling(stream, config) if scales else self._plan_placement(stream, config)
             self._commits.reserve(stream, move)
             return move
         self._selector.check_growth(stream, config)
+        self.check_quorum(stream)
+        return None
+
+    def check_quorum(self, stream: Stream) -> None:
+        """Raise ApiError if too few of a stream's nodes are online for it to have a leader. This needs no lock."""
         if not any(self._list_quorums(stream)):
             is_offline = not any(map(self._nodes.is_online, stream.assignment.hosts))
             raise ApiError(ErrorCode.STREAM_OFFLINE if is_offline else ErrorCode.UNAVAILABLE)
-        return None
 
     def _plan_placement(self, stream: Stream, config: StreamConfig) -> Move:
         self._check_movable(stream)
@@ -115,7 +126,6 @@ class StreamMover:
 
     async def move_off(self, account: Account, stream: Stream, node_id: int, tags: Sequence[str], *, now: str) -> None:
         """Move a stream off `node_id`, to nodes with `tags`, without changing its configuration."""
-        await self._commits.measure()
         peers = self._selector.move_off(stream, node_id, tags)
         self._check_movable(stream)
         await self._commits.commit(account, stream, Move(peers), now)
@@ -124,7 +134,6 @@ class StreamMover:
         """Move a stream's replica from `node_id` to another node."""
         if not any(self._list_quorums(stream)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        await self._commits.measure()
         await self._commits.commit(account, stream, Move(self._selector.replace_peer(stream, node_id)), now)
 
     async def remove_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
@@ -134,7 +143,6 @@ class StreamMover:
             return
         if not any(map(self._nodes.is_online, stream.assignment.hosts)):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        await self._commits.measure()
         move = await self._plan_rescue(stream, self._selector.replace_peer(stream, node_id), [node_id])
         await self._commits.commit(account, stream, move, now)
 

@@ -16,7 +16,7 @@ COUNT = 3 * HOLDERS_MAX
 
 
 class Node:
-    """Stands for the meta store, the registry and the peers of a meta leader. Accounts A and B have `COUNT` streams."""
+    """Stands for the meta store, registry, peers and log of a meta leader. Accounts A and B have `COUNT` streams."""
 
     def __init__(self, failing=""):
         self.failing, self.may_commit, self.may_remove = failing, trio.Event(), trio.Event()
@@ -25,8 +25,8 @@ class Node:
         for account in (self.a, self.b):
             for number in range(COUNT):
                 self.add(account, f"S{number}", group=len(self.by_group))
-        self.warnings = []
-        self.assigner = StreamAssigner(self, None, self, self, None, None, SimpleNamespace(warn=self.warnings.append))
+        self.lines = []
+        self.assigner = StreamAssigner(self, None, self, self, None, None, self)
         self.creations = {}
         """For each account whose creation has got its locks, how many streams of A were gone by then."""
 
@@ -34,6 +34,12 @@ class Node:
         assignment = SimpleNamespace(hosts=(1,), restorer=0)
         account.streams[name] = SimpleNamespace(name=name, group=group, assignment=assignment)
         self.by_group[group] = account, account.streams[name]
+
+    def info(self, text, about=None):
+        self.lines.append(f"INF {text}")
+
+    def warn(self, text, about=None):
+        self.lines.append(f"WRN {text}")
 
     def remove(self, name):
         del self.by_group[self.a.streams.pop(name).group]
@@ -57,7 +63,7 @@ async def test_creation_waits_only_for_the_deletions_in_progress(is_purge, at_on
     node = Node()
     async with trio.open_nursery() as nursery:
         if is_purge:
-            nursery.start_soon(delete_streams_of, "A", node, node.assigner)
+            nursery.start_soon(delete_streams_of, "A", node, node.assigner, node)
         else:
             nursery.start_soon(node.assigner.delete, node.a, node.a.streams["S0"])
         await wait_all_tasks_blocked()
@@ -71,6 +77,7 @@ async def test_creation_waits_only_for_the_deletions_in_progress(is_purge, at_on
         node.may_remove.set()
     assert node.creations == {"A": at_once, "B": at_once}
     assert (len(node.a.streams), len(node.b.streams)) == (COUNT - deleted, COUNT)
+    assert node.lines[-1:] == (['INF JetStream has purged account "A"'] if is_purge else [])
 
 
 async def test_new_stream_of_the_same_name_is_not_deleted():
@@ -86,9 +93,20 @@ async def test_failure_ends_a_purge_after_the_deletions_in_progress():
     node = Node(failing=f"S{COUNT - 1}")
     node.may_commit.set()
     node.may_remove.set()
-    with pytest.raises(ApiError):
-        await delete_streams_of("A", node, node.assigner)
-    assert len(node.a.streams) == COUNT - (HOLDERS_MAX - 1)
+    outcome = f"has stopped after {HOLDERS_MAX - 1} of {COUNT} stream"
+    with pytest.raises(ApiError, match=outcome) as raised:
+        await delete_streams_of("A", node, node.assigner, node)
+    assert (raised.value.err_code, len(node.a.streams)) == (ErrorCode.UNAVAILABLE, COUNT - (HOLDERS_MAX - 1))
+    assert node.lines[-1].startswith(f'WRN The purge of account "A" {outcome}')
+
+
+async def test_deletion_shows_a_running_restore_why_it_fails():
+    node = Node()
+    node.may_commit.set()
+    node.may_remove.set()
+    node.assigner.restoring.add(node.a.streams["S0"].group)
+    await node.assigner.delete(node.a, node.a.streams["S0"])
+    assert not node.assigner.restoring
 
 
 async def test_interrupted_restore_is_deleted_with_a_warning_and_a_running_one_stays():
@@ -100,4 +118,4 @@ async def test_interrupted_restore_is_deleted_with_a_warning_and_a_running_one_s
     node.assigner.restoring.add(running.group)
     await node.assigner.abort_stale_restores()
     assert list(node.a.streams) == [f"S{number}" for number in range(1, COUNT)]
-    assert node.warnings == ["JetStream has deleted stream 'A > S0', whose restore was interrupted"]
+    assert node.lines == ["WRN JetStream has deleted stream 'A > S0', whose restore was interrupted"]

@@ -1,11 +1,14 @@
 """A stream without a quorum gives up only the replicas that are still down when the meta leader decides."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
+import trio
 from msgspec.structs import replace
+from trio.testing import wait_all_tasks_blocked
 
+from services.jetstream_node.api.meta_leader.assignment_lock import AssignmentLock
 from services.jetstream_node.api.meta_leader.assignments import Move
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
@@ -33,7 +36,7 @@ async def scale_down(assignment, *, online, returning):
         SimpleNamespace(store_format=ABANDON_FORMAT),
         Mock(place=lambda stream, config: (3,)),
         SimpleNamespace(is_online=online.__contains__),
-        SimpleNamespace(has_leader=has_leader, call_leaders=AsyncMock(return_value={})),
+        SimpleNamespace(has_leader=has_leader),
         SimpleNamespace(by_group={}),
     )
     return await mover.plan_update(Stream(assignment), ONE)
@@ -52,3 +55,23 @@ async def test_only_copy_is_not_given_up_while_its_node_is_down():
 @pytest.mark.parametrize(("returning", "abandoned"), [((), (1, 2)), ((2,), ()), ((1, 2), ())])
 async def test_replicas_are_given_up_only_if_the_quorum_is_still_missing(returning, abandoned):
     assert await scale_down(SETTLED, online={3}, returning=returning) == Move((3,), abandoned)
+
+
+async def test_measurement_that_waits_for_a_node_is_shared_and_leaves_the_lock_free(mock_clock):
+    may_answer, lock, selector = trio.Event(), AssignmentLock(), Mock()
+
+    async def call_leaders(groups, call):
+        await may_answer.wait()
+        return {}
+
+    rpc, registry = SimpleNamespace(call_leaders=call_leaders), SimpleNamespace(by_group={})
+    mover = StreamMover(SimpleNamespace(lock=lock), None, selector, None, rpc, registry)
+    async with trio.open_nursery() as nursery:
+        for _ in range(10):
+            nursery.start_soon(mover.measure)
+        await wait_all_tasks_blocked()
+        async with lock.hold():
+            may_answer.set()
+            await wait_all_tasks_blocked()
+            assert not selector.sizes.update.called
+    assert selector.sizes.update.call_count == 1
