@@ -83,10 +83,10 @@ class Damage(Enum):
     def apply(self, path: Path, history: History, rng: random.Random) -> None:
         match self:
             case Damage.DELETED if path.is_dir():
-                shutil.rmtree(path)
+                shutil.rmtree(path, onerror=_ignore_missing)
             case Damage.EMPTIED if path.is_dir():
                 for file in path.iterdir():
-                    file.unlink()
+                    file.unlink(missing_ok=True)
             case Damage.OUTDATED if path.is_dir():
                 _roll_back(path, history.copies[-1] / path.relative_to(history.store))
             case Damage.DELETED:
@@ -103,6 +103,12 @@ class Damage(Enum):
                 path.write_bytes(b"\1".ljust(path.stat().st_size, b"\0"))
             case Damage.OUTDATED:
                 path.write_bytes((history.older_version(path) or _predecessor(path)).read_bytes())
+
+
+def _ignore_missing(function, path, exc_info):
+    """A running node may delete one of its files first."""
+    if not isinstance(exc_info[1], FileNotFoundError):
+        raise exc_info[1]
 
 
 def _roll_back(directory: Path, copy: Path) -> None:
