@@ -132,7 +132,7 @@ class RpcHandlers:
 
 
 def _check_limits(stream: Stream, index: ConsumerIndex, limits: StreamConsumerLimits) -> dict[str, JsonObject]:
-    """Return the consumers above new limits. If there is none, such a consumer waits for the outcome of the update."""
+    """Return the consumers above new limits. If there are none, make requests to create one wait for the update."""
     if not (exceeding := index.find_exceeding(limits)):
         index.coming_limits = ComingLimits(limits, stream.assignment.version, trio.current_time() + LIMITS_COMMIT_S)
     return {

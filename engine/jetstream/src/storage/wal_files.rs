@@ -515,7 +515,7 @@ impl WalFiles for WalDir {
             .map_err(|error| to_file_error(&error))
     }
 
-    /// Other segments were written through the page cache, so they are most likely still there.
+    /// Only a segment with direct writes needs the thread. The others are most likely still in the page cache.
     fn start_read(&mut self, segment: u64, offset: u64, length: usize) -> Option<BackgroundRead> {
         let opened = self.open.get(&segment).filter(|opened| opened.is_direct && self.thread.is_some())?;
         let (file, read) = (opened.content.file().try_clone().ok()?, BackgroundRead::default());

@@ -78,7 +78,7 @@ pub use record::Message;
 pub(crate) use removal::{FirstBlock, SubjectsOfBlock};
 pub use repair::{CopyMismatch, Lost, RepairedBlock};
 pub use rewrite::Rewrite;
-pub(crate) use scan::Scan;
+pub(crate) use scan::RangeScan;
 pub use seq_set::SeqSet;
 pub use state_file::{has_valid_checksum, PageFile, StateHeader};
 pub use subject_names::SubjectId;

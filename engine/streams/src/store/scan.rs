@@ -14,7 +14,7 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// The progress through one range.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Scan {
+pub(crate) struct RangeScan {
     /// The messages before this sequence have been read. It is 0 until a scan of the whole stream has begun to read any.
     pub(crate) next: u64,
     bytes: usize,
@@ -22,7 +22,7 @@ pub(crate) struct Scan {
     pub(crate) is_complete: bool,
 }
 
-impl Scan {
+impl RangeScan {
     pub(crate) fn new(from: u64) -> Self {
         Self { next: from, bytes: 0, is_complete: true }
     }
@@ -33,7 +33,7 @@ impl<B: BlockStorage> Store<B> {
     /// A range is short, so it pauses only for the disk.
     pub(crate) fn scan(
         &mut self,
-        scan: &mut Scan,
+        scan: &mut RangeScan,
         step: Step,
         visit: impl FnMut(Message<'_>),
     ) -> Result<Option<u64>, Unfinished> {
@@ -51,7 +51,7 @@ impl<B: BlockStorage> Store<B> {
 
     fn scan_messages(
         &mut self,
-        scan: &mut Scan,
+        scan: &mut RangeScan,
         step: Step,
         mut visit: impl FnMut(Message<'_>),
     ) -> Result<Option<u64>, Unfinished> {

@@ -4,7 +4,7 @@ use natsfleet_core::collections::hash::siphash;
 
 use crate::encoding::binary::Reader;
 use crate::retention::Contents;
-use crate::store::{BlockStorage, Scan, Step, Store, Unfinished};
+use crate::store::{BlockStorage, RangeScan, Step, Store, Unfinished};
 
 /// A replica's hash at one entry, which detects divergence between replicas.
 ///
@@ -81,7 +81,7 @@ impl LogProgress {
 pub(super) struct PartialDigest {
     from: u64,
     hash: u64,
-    scan: Scan,
+    scan: RangeScan,
 }
 
 impl PartialDigest {
@@ -90,7 +90,7 @@ impl PartialDigest {
         let totals = contents.store().totals();
         let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
         contents.consumers_mut().write_digest(&mut state);
-        Self { from, hash: siphash((0, 0), &state), scan: Scan::new(from) }
+        Self { from, hash: siphash((0, 0), &state), scan: RangeScan::new(from) }
     }
 
     /// Hashes the rest of the range, and returns the digest for the request in `entry`.

@@ -70,7 +70,7 @@ use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
-use crate::store::{BlockStorage, Scan, SeqSet, Step, StorageError, Store, STEP_WORK};
+use crate::store::{BlockStorage, RangeScan, SeqSet, Step, StorageError, Store, STEP_WORK};
 use environment::Environment;
 use leader::LeaderSchedule;
 use log_progress::LogProgress;
@@ -182,14 +182,14 @@ impl<B: BlockStorage> Stream<B> {
     }
 
     /// Verifies a range of the messages from `from` on, and returns where the next one starts if there is any. What
-    /// it finds shows in [`Stream::needs_repair`].
+    /// it finds shows in [`Stream::needs_repair`]. This waits for the disk, so it is for tests and simulations.
     pub fn verify(&mut self, from: u64) -> Option<u64> {
-        self.store_mut().scan(&mut Scan::new(from), Step::UNLIMITED, |_| {}).ok().flatten()
+        self.store_mut().scan(&mut RangeScan::new(from), Step::UNLIMITED, |_| {}).ok().flatten()
     }
 
     /// Like `verify`, but ends the range where it would wait for the disk. That may be at `from`.
     pub fn verify_loaded(&mut self, from: u64) -> Option<u64> {
-        let (store, mut scan) = (self.store_mut(), Scan::new(from));
+        let (store, mut scan) = (self.store_mut(), RangeScan::new(from));
         let (step, awaited_disk) = (store.begin_step(STEP_WORK), store.awaits_disk());
         let next = store.scan(&mut scan, step, |_| {}).unwrap_or(Some(scan.next));
         if !awaited_disk {

@@ -93,7 +93,7 @@ impl EncryptedFile {
     pub(crate) fn new(file: File, id: FileId, keys: &Keys) -> io::Result<Self> {
         let mut start = [0; file_key::HEADER_BYTES];
         let all = keys.all();
-        // Without keys, the worker opens a file to find out whether reading it would wait for the disk.
+        // Only encryption needs the header. Reading it would make the check for cached data wait for the disk.
         let read = if all.is_empty() { 0 } else { read_full(&file, &mut start, 0)? };
         let start = &start[..read];
         let layout = if all.is_empty() {
