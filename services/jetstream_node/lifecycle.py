@@ -47,6 +47,7 @@ from services.shared.engine.operations import (
     SetMemoryLimits,
 )
 from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.ticks import wait_for_tick
 from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
@@ -94,7 +95,13 @@ class JetStreamNode:
         self._expected_nodes = expected_nodes
         self._coordinator = RpcCoordinator(core.rpc, core.nodes, core.info_builder, core.publisher.advise)
         self._leader_tasks = MetaLeaderTasks(
-            api.assigner, api.mover, core.meta.machine, core.store, core.publisher, core.info_builder.context
+            api.assigner,
+            api.mover,
+            api.purger,
+            core.meta.machine,
+            core.store,
+            core.publisher,
+            core.info_builder.context,
         )
         resources = core.resources
         self._upkeep = FileUpkeep(resources.directory, resources.node_file, core.meta, core.rotation, resources.log)
@@ -171,13 +178,14 @@ class JetStreamNode:
             restart=self._role_exit.restart,
         )
         nursery.start_soon(core.meta_group.run, listener, core.settings.standalone, name="nodes")
+        nursery.start_soon(self._api.purger.run, name="purges")
         nursery.start_soon(core.incidents.run, name="health")
         nursery.start_soon(core.surveyor.run, name="survey")
         nursery.start_soon(self._keep_files, name="files")
 
     async def _keep_files(self) -> None:
         while True:
-            await trio.sleep(UPKEEP_INTERVAL_S)
+            await wait_for_tick(UPKEEP_INTERVAL_S)
             self._upkeep.tick(trio.current_time())
 
     async def catch_up(self) -> None:

@@ -18,6 +18,7 @@ from services.jetstream_node.api.handlers.stream_import import ImportHandler
 from services.jetstream_node.api.handlers.stream_plan import PlanHandler
 from services.jetstream_node.api.handlers.streams import StreamHandlers
 from services.jetstream_node.api.maintenance import Maintenance
+from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.api.serving.backup_access import BackupAccess
@@ -113,6 +114,7 @@ class Api(Struct, frozen=True, kw_only=True):
     dispatcher: ApiDispatcher
     assigner: StreamAssigner
     mover: StreamMover
+    purger: AccountPurger
     backups: BackupTransfers
     backup_access: BackupAccess
 
@@ -167,7 +169,13 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         store, directory, keys, master_key=settings.options.encryption_key, random_bytes=resources.random_bytes, log=log
     )
     meta = MetaStore(
-        store, directory, keys=keys, on_change=on_change, can_checkpoint=can_checkpoint, on_format=rotation.on_format
+        store,
+        directory,
+        keys=keys,
+        on_change=on_change,
+        can_checkpoint=can_checkpoint,
+        on_format=rotation.on_format,
+        on_purges=registry.set_purges,
     )
     usage = UsageExchange(
         store, meta.machine, registry, publisher, node_id=file.node_id, account_id_of=resources.numbers.number
@@ -275,6 +283,7 @@ def build_api(core: Core) -> Api:
     )
     assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise, log)
     mover = StreamMover(assigner, core.meta.machine, selector, core.nodes, core.rpc, core.registry)
+    purger = AccountPurger(core.meta, assigner, core.leaders, log)
     capacity = Capacity(core.registry, settings)
     backups = BackupTransfers(
         store,
@@ -288,7 +297,7 @@ def build_api(core: Core) -> Api:
     )
     staged = StagedStreams(assigner, capacity, selector, settings)
     handlers = Handlers(
-        StreamHandlers(store, assigner, mover, core.rpc, core.info_builder, capacity, settings, staged),
+        StreamHandlers(store, assigner, mover, core.rpc, core.info_builder, capacity, settings, staged, purger),
         ConsumerHandlers(
             core.lifecycle,
             store,
@@ -302,9 +311,9 @@ def build_api(core: Core) -> Api:
             ),
         ),
         ClusterHandlers(
-            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise, log
+            core.transfers, core.meta, assigner, mover, core.registry, core.nodes, settings, publisher.advise, purger
         ),
-        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings, core.meta, log),
+        BackupHandlers(store, assigner, purger, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
         ImportHandler(store, core.lifecycle, core.meta.machine, max_payload=settings.max_payload),
         ExportHandler(store, max_payload=settings.max_payload),
@@ -333,6 +342,7 @@ def build_api(core: Core) -> Api:
         dispatcher=dispatcher,
         assigner=assigner,
         mover=mover,
+        purger=purger,
         backups=backups,
         backup_access=access,
     )

@@ -16,6 +16,7 @@ from tests.durability.format_7_state import check_full_bucket
 from tests.durability.format_8_state import check_gap, check_relaxed_stream
 from tests.durability.format_9_state import check_replacements
 from tests.durability.format_10_state import check_interest
+from tests.durability.format_11_state import check_purge, has_purge
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -36,6 +37,8 @@ async def test_store_opens(fleet, version, name):
     unpack(name, fleet.folder, version)
     count, jetstream = stores(version)[name]
     cluster = OperatedCluster(fleet, count).start(jetstream=jetstream)
+    if has_purge(version, jetstream):
+        await check_purge(cluster)
     await cluster.wait_healthy()
     async with cluster.client() as js:
         await js.wait_for_messages("ORDERS", 20)

@@ -17,6 +17,7 @@ from tests.durability.format_7_state import write_full_bucket
 from tests.durability.format_8_state import write_gap, write_relaxed_stream
 from tests.durability.format_9_state import write_replacements
 from tests.durability.format_10_state import write_interest
+from tests.durability.format_11_state import WITH_PURGED_ACCOUNT, has_purge, write_purge
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -48,6 +49,7 @@ async def write_payload_file(js, folder):
 async def write_streams(fleet, count, jetstream, options, version):
     """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
     has_page_files = version >= 6 and not jetstream  # Encrypted ones would add megabytes to the archive.
+    accounts = WITH_PURGED_ACCOUNT if has_purge(version, jetstream) else ""
     cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
     await cluster.start(jetstream=jetstream).seed(num_replicas=count)
     async with cluster.client() as js:
@@ -60,7 +62,7 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_message_ids(js, count)
     cluster.stop(*cluster.names)
     assert not has_page_files or any(fleet.folder.rglob("*.pages"))
-    await cluster.start(jetstream=jetstream).check_serving()
+    await cluster.start(jetstream=jetstream, more=accounts).check_serving()
     async with cluster.client() as js:
         await js.pull("ORDERS", "worker")
         await js.ack(await js.next_delivery())
@@ -81,6 +83,8 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_gap(js, fleet.folder)
         if version >= 4 and not jetstream:
             await write_payload_file(js, fleet.folder)
+    if has_purge(version, jetstream):
+        await write_purge(cluster)
 
 
 def write_resolver(fleet, options):

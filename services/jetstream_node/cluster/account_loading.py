@@ -17,6 +17,7 @@ from services.shared.engine.messages import Subscription
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META
 from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.process.ticks import wait_for_tick
 from services.shared.wire.internal_subjects import loaded_marker, loaded_response
 
 CHECK_INTERVAL_S: Final = 0.5
@@ -110,4 +111,4 @@ class AccountLoading:
                 asked, retry_at = missing, trio.current_time() + pause_s
                 for account in missing:
                     self._look_up(account)
-            await trio.sleep(CHECK_INTERVAL_S)
+            await wait_for_tick(CHECK_INTERVAL_S)

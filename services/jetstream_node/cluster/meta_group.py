@@ -21,6 +21,7 @@ from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.shared.engine.native import StreamWorker
 from services.shared.engine.operations import META, ChangeMembers, CreateMeta, JoinMeta, LeaveMeta, Rescue, SetMetaId
+from services.shared.process.ticks import find_next_tick
 from services.shared.telemetry.log import Logger
 from services.shared.wire.stored_formats import GUEST_FORMAT
 
@@ -107,7 +108,7 @@ class MetaGroup:
                 if reason != warned:
                     warned = reason
                     self._log.warn(f"Waiting for {reason}")
-            await self._nodes.wait_changed(timeout_s=ANNOUNCE_INTERVAL_S)
+            await self._nodes.wait_changed(timeout_s=find_next_tick(ANNOUNCE_INTERVAL_S) - trio.current_time())
 
     def forbid_bootstrap(self) -> None:
         """Never form or join a meta group, because nats-server runs JetStream in this cluster."""

@@ -94,6 +94,19 @@ class DeleteStream(Struct, frozen=True, tag="delete"):
     name: str
 
 
+class BeginPurge(Struct, frozen=True, tag="purge"):
+    """Note that all streams which the account has now are to be deleted. Needs format 11."""
+
+    account: str
+
+
+class CompletePurge(Struct, frozen=True, tag="purged"):
+    """End the purge of the groups `below` this ID, unless a later one includes more. Needs format 11."""
+
+    account: str
+    below: int
+
+
 class PutNode(Struct, frozen=True, tag="node"):
     """Add a node or update its record."""
 
@@ -124,6 +137,8 @@ MetaEntry: TypeAlias = (
     | ActivateReplacement
     | RecordBackup
     | DeleteStream
+    | BeginPurge
+    | CompletePurge
     | PutNode
     | RemoveNode
     | Barrier

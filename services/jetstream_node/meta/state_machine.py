@@ -23,7 +23,7 @@ from services.shared.wire.go_json.fields import OmitDefault
 from services.shared.wire.stored_formats import FIRST_LEADER_FORMAT
 
 FIRST_GROUP: Final = 1
-VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+VERSIONS: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
 """A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 
@@ -111,6 +111,7 @@ class _Snapshot(Struct, frozen=True, kw_only=True):
     store_format: int = 1
     skipped: list[int] = []
     backups: OmitDefault[dict[str, int]] = {}
+    purges: OmitDefault[dict[str, int]] = {}
 
 
 class MetaStateMachine:
@@ -130,12 +131,14 @@ class MetaStateMachine:
         self.membership_index = 0
         """Index of the last entry that added or removed a node."""
         self.applied = 0
-        self._next_group = FIRST_GROUP
+        self.next_group = FIRST_GROUP
         self.epoch = 0
         self.store_format = 1
         """The newest stored format that nodes may write."""
         self.backups: dict[str, int] = {}
         """The Unix time of each account's last successful backup."""
+        self.purges: dict[str, int] = {}
+        """The accounts that are being purged, each with the group ID below which its streams are to be deleted."""
         self._skipped: list[int] = []
         """The first group ID of each skipped range."""
 
@@ -165,6 +168,11 @@ class MetaStateMachine:
                 self.backups |= dict.fromkeys(accounts, time_s)
             case entries.DeleteStream(account, name):
                 return AssignmentChange(before, None) if (before := self._delete(account, name)) else None
+            case entries.BeginPurge(account):
+                self.purges[account] = self.next_group
+            case entries.CompletePurge(account, below):
+                if self.purges.get(account) == below:
+                    del self.purges[account]
             case entries.PutNode(node):
                 self._admit(index, node)
             case entries.RemoveNode(node_id):
@@ -173,8 +181,8 @@ class MetaStateMachine:
                     self.membership_index = index
             case entries.Barrier(epoch) if epoch > self.epoch:
                 self.epoch = epoch
-                self._skipped.append(self._next_group)
-                self._next_group += SKIPPED_GROUPS
+                self._skipped.append(self.next_group)
+                self.next_group += SKIPPED_GROUPS
             case entries.Barrier(store_format=store_format):
                 self.store_format = max(self.store_format, store_format)
             case _:
@@ -184,10 +192,10 @@ class MetaStateMachine:
     def _create(self, index: int, entry: entries.CreateStream) -> AssignmentChange | None:
         if (entry.account, entry.config.name) in self.assignments:
             return None
-        assignment = StreamAssignment(**asdict(entry), group=self._next_group, version=index)
+        assignment = StreamAssignment(**asdict(entry), group=self.next_group, version=index)
         if self.store_format >= FIRST_LEADER_FORMAT and len(entry.peers) > 1:
             assignment = replace(assignment, has_first_leader=True)
-        self._next_group += 1
+        self.next_group += 1
         return self._put(None, assignment)
 
     def _update(self, index: int, entry: entries.UpdateStream) -> AssignmentChange | None:
@@ -240,19 +248,19 @@ class MetaStateMachine:
     def was_deleted(self, group: int) -> bool:
         """Return whether this group ID belonged to a stream that has been deleted."""
         is_skipped = any(first <= group < first + SKIPPED_GROUPS for first in self._skipped)
-        return group < self._next_group and group not in self.by_group and not is_skipped
+        return group < self.next_group and group not in self.by_group and not is_skipped
 
     @property
     def has_held_streams(self) -> bool:
         """Whether a stream was ever created."""
-        return self._next_group > FIRST_GROUP
+        return self.next_group > FIRST_GROUP
 
     def snapshot(self, *, format_min: int = 1) -> str:
         """Serialize the state as JSON. `format_min` raises the snapshot's version without changing the state."""
         snapshot = _Snapshot(
             version=min(max(self.store_format, format_min), max(VERSIONS)),
             applied=self.applied,
-            next_group=self._next_group,
+            next_group=self.next_group,
             streams=[],
             nodes=list(self.nodes.values()),
             removed=list(self.removed.items()),
@@ -261,6 +269,7 @@ class MetaStateMachine:
             store_format=self.store_format,
             skipped=self._skipped,
             backups=self.backups,
+            purges=self.purges,
         )
         head, _, tail = json.dumps(to_json(snapshot)).partition("[]")  # `streams` is the first list
         streams = ", ".join([self._encoded[assignment.group] for assignment in self.assignments.values()])
@@ -282,7 +291,7 @@ class MetaStateMachine:
         stored = zip(snapshot.streams, state.get("streams") or (), strict=True)
         self._encoded = {assignment.group: json.dumps(value) for assignment, value in stored}
         self.applied = snapshot.applied
-        self._next_group = snapshot.next_group
+        self.next_group = snapshot.next_group
         self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}
         self.by_group = {assignment.group: assignment for assignment in self.assignments.values()}
         self.loads, self.unsettled = NodeLoads(), set()
@@ -292,6 +301,6 @@ class MetaStateMachine:
         self.removed = dict(snapshot.removed)
         self.membership_index = snapshot.membership_index
         self.store_format = snapshot.store_format
-        self.backups = dict(snapshot.backups)
+        self.backups, self.purges = dict(snapshot.backups), dict(snapshot.purges)
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
         return snapshot.version

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-import trio
-
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
@@ -19,6 +17,7 @@ from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.registry import Registry
 from services.shared.engine.operations import META, Inspect
 from services.shared.engine.stream_events import Incident
+from services.shared.process.ticks import wait_for_tick
 from services.shared.system import reports
 from services.shared.telemetry.log import About, Logger
 
@@ -77,7 +76,7 @@ class IncidentReporter:
     async def run(self) -> None:
         """Poll for groups that have lost their quorum and report each loss once."""
         while True:
-            await trio.sleep(CHECK_INTERVAL_S)
+            await wait_for_tick(CHECK_INTERVAL_S)
             unhealthy = await self._store.operate(Inspect())
             self.damaged_groups = [group for group, reason in unhealthy.items() if reason in ("damaged", "read_errors")]
             self._unhealthy = {group: self._unhealthy.get(group, 0) + 1 for group in unhealthy}

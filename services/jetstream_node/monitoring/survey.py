@@ -19,6 +19,7 @@ from services.shared.engine.native import ForwardingEngine
 from services.shared.engine.operations import NearQuotas, Status, Survey
 from services.shared.engine.queries import StreamSurvey
 from services.shared.engine.stream_events import Notification
+from services.shared.process.ticks import wait_for_tick
 from services.shared.system import reports
 from services.shared.system.causes import Cause, find_error_cause
 from services.shared.system.harms import HarmCounts
@@ -71,7 +72,7 @@ class Surveyor:
     async def run(self) -> None:
         """Survey until cancelled."""
         while True:
-            await trio.sleep(INTERVAL_S)
+            await wait_for_tick(INTERVAL_S)
             with Boundary(self._log, "the survey of the streams"), suppress(ApiError):  # the worker is stopping
                 self.harms.add_refusals(self._engine.take_refusals(), time.time(), account_name=self._name_account)
                 await self._count_slow_fsyncs()

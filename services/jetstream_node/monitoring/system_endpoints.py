@@ -22,6 +22,7 @@ from services.shared.engine.events import Delivery
 from services.shared.engine.messages import Message
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.role_plan import Identity
+from services.shared.process.ticks import wait_for_tick
 from services.shared.system.jetstream_status import STREAM_ENDPOINTS
 from services.shared.system.requests import SystemServices, encode_response, server_subjects
 from services.shared.system.server_info import ServerInfo
@@ -76,7 +77,7 @@ class SystemEndpoints:
             task_status.started()
             while self._system is not None:
                 await self.publish_stats()
-                await trio.sleep(STATS_INTERVAL_S)
+                await wait_for_tick(STATS_INTERVAL_S)
 
     def set_identity(self, identity: Identity) -> None:
         """Subscribe under this server ID. The ID changes when a separately started router restarts."""

@@ -14,6 +14,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.replicas.transfers import LeaderTransfers
 from services.shared.engine.operations import META
+from services.shared.process.ticks import find_next_tick
 from services.shared.telemetry.log import Logger
 
 STALL_S: Final = 1.0
@@ -67,7 +68,7 @@ class DiskStallWatch:
         """Watch the disk until cancelled."""
         while True:
             while (stalled_s := self._stalled_s()) < STALL_S:
-                await trio.sleep(STALL_S - stalled_s)
+                await trio.sleep_until(min(find_next_tick(STALL_S), trio.current_time() + STALL_S - stalled_s))
             self._log.warn(f"JetStream: {describe_stall(stalled_s)}")
             self._announce(is_stalled=True)
             while (stalled_s := self._stalled_s()) >= STALL_S:

@@ -15,6 +15,7 @@ from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine.operations import META, CompleteTransfer, TransferLeadership
+from services.shared.process.ticks import wait_for_tick
 
 ACK_GRACE_S: Final = 0.05
 """Without claims, clients get this long to ack the messages that have been delivered."""
@@ -122,7 +123,7 @@ async def migrate_leaders(
 ) -> None:
     """Transfer leadership to connected peers until cancelled. A stream without such a peer keeps its leader."""
     while True:
-        await trio.sleep(INTERVAL_S)
+        await wait_for_tick(INTERVAL_S)
         for account in nodes.local.disconnected_accounts:
             connected = {node.node_id for node in nodes.online_nodes() if account not in node.disconnected_accounts}
             for group, assignment in machine.by_group.items():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -97,6 +97,7 @@ class MetaStore:
     """The persistent meta state. `on_change` receives each stream change in log order.
 
     `on_format` receives the format that the checkpoint is marked with, after which older releases refuse the store.
+    `on_purges` receives the purges in progress whenever they may have changed.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class MetaStore:
         on_change: Callable[[AssignmentChange], None],
         can_checkpoint: Callable[[], bool],
         on_format: Callable[[int], None] = lambda version: None,
+        on_purges: Callable[[Mapping[str, int]], None] = lambda purges: None,
     ) -> None:
         self._store = store
         self._keys = keys
@@ -121,6 +123,7 @@ class MetaStore:
         self._after_gap = range(0)
         self._on_change = on_change
         self._on_format = on_format
+        self._on_purges = on_purges
         self._checkpoint_index = self._bytes_at_checkpoint = 0
         self._checkpoint_time = ZERO_TIME
         self._removed: tuple[int, ...] = ()
@@ -163,7 +166,7 @@ class MetaStore:
         else:
             self._try_write(_choose(*copies).state or text)
         self._store.report_checkpoint(self._checkpoint_index, text)
-        self._sync_worker()
+        self._pass_on_state()
         for assignment in self.machine.assignments.values():
             self._on_change(AssignmentChange(None, assignment))
 
@@ -283,8 +286,9 @@ class MetaStore:
                     os.unlink(path)
         fsync_directory(self._directory)
 
-    def _sync_worker(self) -> None:
+    def _pass_on_state(self) -> None:
         self._on_format(self._file_format)
+        self._on_purges(self.machine.purges)
         if (removed := tuple(self.machine.removed)) != self._removed:
             self._removed = removed
             self._store.operate_nowait(SetRemoved(removed))
@@ -302,7 +306,7 @@ class MetaStore:
             if change.replaced is not None:
                 self._on_change(AssignmentChange(change.replaced, None))
             self._on_change(change)
-        self._sync_worker()
+        self._pass_on_state()
         self._signals.notify(_SIGNAL_KEY)
         has_passed_gap = bool(self._after_gap) and self._checkpoint_index < self._after_gap.stop <= index
         if has_passed_gap:
@@ -324,7 +328,7 @@ class MetaStore:
                 self._on_change(AssignmentChange(before.get(group), after.get(group)))
         if self._try_write(state):
             self._on_checkpoint(index, state)
-        self._sync_worker()
+        self._pass_on_state()
         self._signals.notify(_SIGNAL_KEY)
 
     async def commit(self, entry: MetaEntry) -> AssignmentChange | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final
 
@@ -147,6 +147,7 @@ class Account:
         "number",
         "pending",
         "pending_totals",
+        "purged_below",
         "replacements",
         "requests",
         "streams",
@@ -163,6 +164,8 @@ class Account:
         self.streams: dict[str, Stream] = {}
         self.replacements: dict[str, Stream] = {}
         """The `streams` that are staged under a temporary name, by the name that each will take."""
+        self.purged_below = 0
+        """While the account is being purged, the `streams` with a lower group ID await their deletion. Otherwise 0."""
         self.totals = StreamTotals()
         self.pending: dict[str, StreamConfig] = {}
         self.pending_totals = StreamTotals()
@@ -172,6 +175,15 @@ class Account:
         self._mirrors: dict[str, set[str]] = {}
         self.requests = 0
         self.errors = 0
+
+    def is_purged(self, stream: Stream) -> bool:
+        """Return whether a purge of the account is about to delete the stream. The API treats it as deleted."""
+        return stream.group < self.purged_below
+
+    def find_stream(self, name: str) -> Stream | None:
+        """Return the stream with this name, unless it is purged."""
+        stream = self.streams.get(name)
+        return None if stream is None or self.is_purged(stream) else stream
 
     def add(self, stream: Stream) -> None:
         """Register a stream."""
@@ -225,6 +237,10 @@ class Account:
 
     def stream_names(self, subject: str) -> list[str]:
         """Return the sorted names of the streams that overlap with `subject`, or of all. Do not modify the list."""
+        names = self._find_names(subject)
+        return [name for name in names if not self.is_purged(self.streams[name])] if self.purged_below else names
+
+    def _find_names(self, subject: str) -> list[str]:
         if not subject:
             return self._names
         names = sorted(self._subjects.candidates([subject]))
@@ -281,6 +297,7 @@ class Registry:
         self.accounts = accounts
         self._by_name: dict[str, Account] = {}
         self._removed: dict[int, About] = {}
+        self._purges: dict[str, int] = {}
         self.by_group: dict[int, tuple[Account, Stream]] = {}
         self.totals = StreamTotals()
         self.pending_count = 0
@@ -296,7 +313,16 @@ class Registry:
         # Accounts are only ever added, so the newest are the ones that the index lacks.
         for account in islice(reversed(self.accounts.values()), len(self.accounts) - len(self._by_name)):
             self._by_name[account.name] = account
+            account.purged_below = self._purges.get(account.name, 0)
         return self._by_name.get(name)
+
+    def set_purges(self, purges: Mapping[str, int]) -> None:
+        """Follow `MetaStateMachine.purges`."""
+        if purges == self._purges:
+            return
+        names, self._purges = {*purges, *self._purges}, dict(purges)
+        for account in filter(None, map(self.find_account, names)):
+            account.purged_below = purges.get(account.name, 0)
 
     def describe_group(self, group: int) -> About:
         """Return the names of a group's stream, even if it was just removed. Any thread may call this."""

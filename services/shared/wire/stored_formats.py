@@ -34,3 +34,5 @@ REPLACEMENT_FORMAT: Final = 9
 """A stream can be staged beside the one that it replaces."""
 BACKUP_TIMES_FORMAT: Final = 9
 """The meta state has the times of backups."""
+PURGES_FORMAT: Final = 11
+"""The meta state has the purges of accounts that are in progress."""

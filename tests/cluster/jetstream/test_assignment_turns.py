@@ -2,28 +2,10 @@
 
 import json
 
+from tests.cluster.jetstream.two_accounts import ACCOUNTS, TAGS, find_meta_leader_and_follower
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
-
-ACCOUNTS = """
-accounts {
-  A { jetstream: enabled, users: [{user: a, password: a}] }
-  B { jetstream: enabled, users: [{user: b, password: b}] }
-  SYS { users: [{user: sys, password: sys}] }
-}
-system_account: SYS, no_auth_user: a
-"""
-TAGS = {name: name for name in ("n1", "n2", "n3")}
-
-
-async def find_meta_leader_and_follower(cluster):
-    async with cluster.client("n1") as js:
-        await js.create_stream_when_ready("FIRST", num_replicas=3)
-    async with jetstream_client(cluster.servers["n1"], "sys") as system:
-        reply = await system.request("$SYS.REQ.SERVER.PING.JSZ", b'{"leader_only": true}')
-    leader = reply.json()["server"]["name"]
-    return leader, next(name for name in cluster.names if name != leader)
 
 
 async def test_update_that_waits_for_a_dead_leader_lets_others_create(tmp_path):
@@ -72,28 +54,3 @@ async def test_no_consumer_slips_past_new_consumer_limits(tmp_path):
                 )
                 updated = (await updater.client.expect_message()).json()
                 assert ("error" in created) != ("error" in updated), (created, updated)
-
-
-async def test_purge_deletes_all_streams_of_only_that_account(tmp_path):
-    count = 150
-    async with (
-        jetstream_cluster(tmp_path, more=ACCOUNTS) as cluster,
-        cluster.client("n1") as js,
-        jetstream_client(cluster.servers["n2"], "b") as other,
-        jetstream_client(cluster.servers["n3"], "sys") as system,
-    ):
-        await other.create_stream_when_ready("S0", num_replicas=3)
-        await other.publish("S0.a")
-        for number in range(count):
-            await js.send(f"$JS.API.STREAM.CREATE.S{number}", json.dumps({"name": f"S{number}"}).encode())
-        for _ in range(count):
-            assert "error" not in (await js.client.expect_message(within_s=60)).json()
-
-        await system.send("$JS.API.ACCOUNT.PURGE.A")
-        assert (await system.client.expect_message(within_s=60)).json()["initiated"]
-
-        async def is_empty():
-            return (await js.api("STREAM.NAMES"))["total"] == 0
-
-        await eventually(is_empty, what="the streams to be deleted")
-        assert (await other.state("S0"))["messages"] == 1

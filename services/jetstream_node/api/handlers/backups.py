@@ -11,6 +11,7 @@ from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.read_scope import ReadScope
 from services.jetstream_node.api.handlers.request import Request, parse_client
 from services.jetstream_node.api.handlers.responses import Failure, RestoreStarted, SnapshotStarted, encode_typed
+from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.backup.aborted_restores import RestoreNotice, build_abort_error
 from services.jetstream_node.backup.consumers import decode_configs, plan_restore
@@ -47,6 +48,7 @@ class BackupHandlers:
         self,
         store: WorkerClient,
         assigner: StreamAssigner,
+        purger: AccountPurger,
         rpc: PeerRpc,
         backups: BackupTransfers,
         capacity: Capacity,
@@ -56,6 +58,7 @@ class BackupHandlers:
     ) -> None:
         self._store = store
         self._assigner = assigner
+        self._purger = purger
         self._rpc = rpc
         self._backups = backups
         self._capacity = capacity
@@ -117,11 +120,16 @@ class BackupHandlers:
         account, name = request.account, request.args[0]
         config = replace(params.config.to_config(), name=params.config.name or name)
         validation.check_name(config, name)
-        self._validate(account, config)
+        purges = self._purger.request_counts[account.name]
+
+        async def validate() -> None:
+            self._validate(account, config)
+
+        await self._purger.run_after_purge(account, name, validate)
 
         async def on_received(spool: IO[bytes], final_reply: bytes) -> bytes:
             try:
-                stream = await self._create_stream(account, config, now=request.now, reply=request.reply)
+                stream = await self._create_stream(account, config, now=request.now, reply=request.reply, purges=purges)
                 await self._fill_stream(account, stream, spool, state=params.state, now=request.now, reply=final_reply)
                 info = await self._assigner.finish_create(account, stream, now=request.now, is_restored=True)
             except ApiError as error:
@@ -141,8 +149,13 @@ class BackupHandlers:
         validation.check_subject_overlap(config, account.overlap_candidates(config))
         return config
 
-    async def _create_stream(self, account: Account, config: StreamConfig, *, now: str, reply: bytes) -> Stream:
-        async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
+    async def _create_stream(
+        self, account: Account, config: StreamConfig, *, now: str, reply: bytes, purges: int
+    ) -> Stream:
+        """Create the stream, unless the account's count of `purges` has risen since the upload began."""
+        async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
+            if self._purger.request_counts[account.name] != purges:
+                raise ApiError(ErrorCode.STREAM_NOT_FOUND, "the account was purged during the restore")
             # Streams and limits may have changed during the upload.
             config = self._validate(account, config)
             stream = await self._assigner.create(
@@ -169,7 +182,7 @@ class BackupHandlers:
             self._log.warn(f"JetStream cannot restore stream '{account.name} > {stream.name}': {error.description}")
             self._assigner.restoring.discard(stream.group)
             with suppress(ApiError):  # the next meta leader deletes it
-                await self._assigner.delete(account, stream)
+                await self._assigner.delete(stream.assignment)
             raise error from None
         finally:
             self._assigner.restoring.discard(stream.group)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from services.jetstream_node.api.handlers import bodies
 from services.jetstream_node.api.handlers.request import Request
 from services.jetstream_node.api.handlers.responses import Initiated, Success
-from services.jetstream_node.api.meta_leader.account_purge import delete_streams_of
+from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.membership import Membership
@@ -26,7 +26,6 @@ from services.jetstream_node.streams.advisories import Advisory, server_removed
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.operations import META
-from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -43,10 +42,10 @@ class ClusterHandlers:
         nodes: Membership,
         settings: NodeSettings,
         advise: Callable[[int, Advisory], None],
-        log: Logger,
+        purger: AccountPurger,
     ) -> None:
         self._advise = advise
-        self._log = log
+        self._purger = purger
         self._transfers = transfers
         self._meta = meta
         self._assigner = assigner
@@ -197,5 +196,5 @@ class ClusterHandlers:
 
     async def purge_account(self, request: Request) -> Initiated:
         """Delete all streams of an account."""
-        await delete_streams_of(request.args[0], self._registry, self._assigner, self._log)
+        await self._purger.purge(request.args[0])
         return Initiated()

@@ -198,7 +198,7 @@ class ConsumerHandlers:
     async def list(self, request: Request) -> ConsumerPage:
         """Return a page of consumer info for a stream."""
         params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
-        if not self._settings.standalone and request.args[0] not in request.account.streams:
+        if not self._settings.standalone and request.account.find_stream(request.args[0]) is None:
             # A missing stream is not an error in clustered mode.
             return ConsumerPage(limit=LIST_PAGE, consumers=[])
         stream = request.stream()

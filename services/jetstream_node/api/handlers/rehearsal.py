@@ -55,7 +55,7 @@ class Rehearsal:
         self._unfinished_peers: dict[str, tuple[int, ...]] = {}
 
     def copy(self, streams: Iterable[Stream]) -> None:
-        for stream in streams:
+        for stream in itertools.filterfalse(self._request.account.is_purged, streams):
             self._registry.apply(AssignmentChange(None, stream.assignment))
             self._room.record(stream.config, self._sizes.get(stream.group, 0), 1)
 

@@ -74,7 +74,7 @@ class Request(Struct, frozen=True, kw_only=True):
 
     def stream(self) -> Stream:
         """Return the stream named in the subject, or raise ApiError."""
-        stream = self.account.streams.get(self.args[0])
+        stream = self.account.find_stream(self.args[0])
         if stream is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return stream

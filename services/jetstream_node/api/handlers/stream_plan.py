@@ -80,7 +80,7 @@ class PlanHandler:
                 config = normalize_restored(decode(each.config, ConsumerConfig, strict=False), each.name, each.stream)
                 if self._machine.has_held_streams:  # otherwise the first stream brings the newest format
                     check_consumer_format(self._machine, config)
-                if (stream := request.account.streams.get(each.stream)) is not None:
+                if (stream := request.account.find_stream(each.stream)) is not None:
                     request.read_scope.check_consumer(config, stream.config)
             except ApiError as error:
                 plan.consumer_errors.setdefault(each.stream, f"consumer {quote(each.name)}: {error}")

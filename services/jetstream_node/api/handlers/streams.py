@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
@@ -22,6 +23,7 @@ from services.jetstream_node.api.handlers.responses import (
 )
 from services.jetstream_node.api.handlers.staged_streams import StagedStreams, parse_activation
 from services.jetstream_node.api.handlers.usage_collector import UsageCollector
+from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignment_lock import Mode
 from services.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
@@ -75,7 +77,9 @@ class StreamHandlers:
         capacity: Capacity,
         settings: NodeSettings,
         staged: StagedStreams,
+        purger: AccountPurger,
     ) -> None:
+        self._purger = purger
         self._staged = staged
         self._store = store
         self._assigner = assigner
@@ -106,17 +110,17 @@ class StreamHandlers:
         """Create a stream. Repeating the request with an identical configuration succeeds."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         validation.check_name(params, request.args[0])
-        account = request.account
-        if is_staged(params):
-            async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
-                outcome = await self._staged.create(request, params.to_config())
-        else:
-            outcome = await self._create_ordinary(request, params)
+        account, create = request.account, self._create_staged if is_staged(params) else self._create_ordinary
+        outcome = await self._purger.run_after_purge(account, request.args[0], partial(create, request, params))
         if outcome.is_new:
             info = await self._assigner.finish_create(account, outcome.stream, now=request.now, is_restored=False)
         else:
             info = await self._assigner.fetch_info(outcome.stream, now=request.now)
         return replace(info, did_create=self._settings.standalone or outcome.is_new)
+
+    async def _create_staged(self, request: Request, params: bodies.StreamConfigRequest) -> Creation:
+        async with self._assigner.account_locks[request.account.name].hold(), self._assigner.lock.hold():
+            return await self._staged.create(request, params.to_config())
 
     async def _create_ordinary(self, request: Request, params: bodies.StreamConfigRequest) -> Creation:
         validation.check_creatable(params)
@@ -124,7 +128,7 @@ class StreamHandlers:
         if not list_sources(params) and (outcome := await self._create_concurrently(request, params)):
             return outcome
         account = request.account
-        async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
+        async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
             config, existing = self._validate_create(request, params)
             stream = existing or await self._assigner.create(account, config, created=request.now, reply=request.reply)
             return Creation(stream, is_new=existing is None)
@@ -132,7 +136,7 @@ class StreamHandlers:
     async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> Creation | None:
         """Create a stream without waiting for other creations. Return None if the request needs the lock to itself."""
         account, assigner = request.account, self._assigner
-        async with assigner.account_locks[account.number].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
+        async with assigner.account_locks[account.name].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
             if assigner.needs_barrier:
                 return None
             try:
@@ -185,9 +189,14 @@ class StreamHandlers:
     async def update(self, request: Request) -> StreamInfo:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
+        commit = partial(self._commit_update, request, params)
+        stream = await self._purger.run_after_purge(request.account, request.args[0], commit)
+        return await self._assigner.fetch_updated_info(stream, now=request.now)
+
+    async def _commit_update(self, request: Request, params: bodies.StreamConfigRequest) -> Stream:
         account, is_prepared = request.account, False
         while True:
-            async with self._assigner.account_locks[account.number].hold(), self._assigner.lock.hold():
+            async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
                 if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
                     config = self._staged.validate_update(request, staged, params.to_config())
                 else:
@@ -197,14 +206,13 @@ class StreamHandlers:
                 if is_prepared or not (needs_sizes or limits):
                     move = await self._mover.plan_update(stream, config)
                     await self._assigner.update(account, stream, config, now=request.now, move=move)
-                    break
+                    return stream
             # Other nodes may not answer for seconds, so no lock is held meanwhile.
             if needs_sizes:
                 await self._mover.measure()
             if limits:
                 await self._check_consumer_limits(stream, limits)
             is_prepared = True
-        return await self._assigner.fetch_updated_info(stream, now=request.now)
 
     def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
         account = request.account
@@ -231,12 +239,12 @@ class StreamHandlers:
         account = request.account
         if not is_empty(request.body):
             activation = parse_activation(request.body)
-            async with self._assigner.account_locks[account.number].hold():
+            async with self._assigner.account_locks[account.name].hold():
                 async with self._assigner.lock.hold():
                     change = await self._staged.replace(request, activation)
                 if change is not None:
                     await self._assigner.finish_replace(account, request.args[0], change)
-        elif not await self._assigner.delete(account, request.stream()):
+        elif not await self._assigner.delete(request.stream().assignment):
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return Success()
 

@@ -1,39 +1,145 @@
-"""Deletes all streams of an account. Runs on the meta leader."""
+"""Deletes all streams of an account. Runs on the meta leader (ADR-0042).
+
+From stored format 11 on, the meta state records a purge until it is complete, so the next meta leader continues it.
+"""
 
 from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
 
 import trio
 
 from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
-from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.meta.entries import BeginPurge, CompletePurge
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.errors import ApiError, unavailable
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.registry import Account
+from services.shared.engine.operations import META
+from services.shared.process.batches import for_each_batch
+from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
+from services.shared.wire.stored_formats import PURGES_FORMAT
+
+T = TypeVar("T")
+
+WAIT_S: Final = 3.0
+"""How long a request waits for a recorded purge. Clients give up after 5 s by default."""
+RETRY_S: Final = 1.0
+_CONFLICTS: Final = frozenset(
+    {
+        ErrorCode.INSUFFICIENT_MEMORY,
+        ErrorCode.INSUFFICIENT_STORAGE,
+        ErrorCode.MAX_STREAMS_REACHED,
+        ErrorCode.NO_SUITABLE_PEERS,
+        ErrorCode.SUBJECTS_OVERLAP,
+    }
+)
+"""The errors that the streams of a purge can cause for another stream until they are deleted."""
 
 
-async def delete_streams_of(account_name: str, registry: Registry, assigner: StreamAssigner, log: Logger) -> None:
-    """Delete the streams that an account has now, several at a time. Stop at the first ApiError.
+class AccountPurger:
+    """Starts and continues the purges of accounts, and orders their later requests after them."""
 
-    The outcome is logged, because the client of a large purge may have stopped waiting.
-    """
-    remaining = [(account, stream) for account, stream in registry.by_group.values() if account.name == account_name]
-    total, errors, about = len(remaining), list[ApiError](), About(account_name)
-    log.info(f"JetStream is purging account {quote(account_name)}, which has {total} stream(s)", about)
+    def __init__(self, meta: MetaStore, assigner: StreamAssigner, leaders: LeaderTracker, log: Logger) -> None:
+        self._meta = meta
+        self._assigner = assigner
+        self._leaders = leaders
+        self._log = log
+        self._running: set[str] = set()
+        self._wakeup = trio.Event()
+        self.request_counts: Final = Counter[str]()
+        """How often this process was asked to purge each account."""
 
-    async def work() -> None:
+    async def purge(self, account_name: str) -> None:
+        """Delete the streams that an account has now. Once the purge is recorded, wait for no more than `WAIT_S`."""
+        machine = self._meta.machine
+        self.request_counts[account_name] += 1
+        if machine.store_format < PURGES_FORMAT:
+            await self._delete_streams(account_name, machine.next_group, remedy="so repeat it")
+            return
+        await self._meta.commit(BeginPurge(account_name))
+        self.resume()
+        await self._wait_for_end(account_name)
+
+    async def run_after_purge(self, account: Account, name: str, change: Callable[[], Awaitable[T]]) -> T:
+        """Create or update the stream `name` through `change`, as if a purge of the account were complete."""
+        if not account.purged_below:
+            return await change()
+        for stream in (account.streams.get(name), account.replacements.get(name)):
+            if stream is not None and account.is_purged(stream):
+                await self._assigner.delete(stream.assignment)
         try:
-            while remaining and not errors:
-                await assigner.delete(*remaining.pop())
+            return await change()
         except ApiError as error:
-            errors.append(error)
+            if error.err_code not in _CONFLICTS:
+                raise
+            await self._wait_for_end(account.name)
+            if account.purged_below:
+                raise unavailable(f"the account is still being purged, so try again: {error.description}") from None
+        return await change()
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(HOLDERS_MAX):
-            nursery.start_soon(work)
-    if errors:
-        error, deleted = errors[0], total - len(remaining) - len(errors)
-        outcome = f"stopped after {deleted} of {total} stream(s), so repeat it: {error.description}"
-        log.warn(f"The purge of account {quote(account_name)} has {outcome}", about)
-        raise ApiError(error.err_code, f"the purge has {outcome}", code=error.code)
-    log.info(f"JetStream has purged account {quote(account_name)}", about)
+    async def _wait_for_end(self, account_name: str) -> None:
+        def is_over() -> bool:
+            return account_name not in self._meta.machine.purges or not self._leaders.is_leader(META)
+
+        await self._meta.wait_for(is_over, timeout_s=WAIT_S)
+
+    def resume(self) -> None:
+        """Have `run` work on all purges that the meta state records."""
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """Work on the recorded purges after each `resume`."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                for account_name in self._meta.machine.purges.keys() - self._running:
+                    self._running.add(account_name)
+                    nursery.start_soon(self._complete, account_name)
+
+    async def _complete(self, account_name: str) -> None:
+        """A further purge of the account raises the bound, and so causes another round."""
+        while (below := self._meta.machine.purges.get(account_name)) and self._leaders.is_leader(META):
+            with Boundary(self._log, "the purge of an account"), suppress(ApiError):
+                await self._delete_streams(account_name, below, remedy="and the meta leader will continue it")
+                await self._meta.commit(CompletePurge(account_name, below))
+                continue
+            await trio.sleep(RETRY_S)
+        self._running.discard(account_name)
+
+    async def _delete_streams(self, account_name: str, below: int, *, remedy: str) -> None:
+        """Delete the account's streams with a group ID `below` this one, several at a time. Stop at the first ApiError."""
+        remaining, errors, about = list[StreamAssignment](), list[ApiError](), About(account_name)
+
+        def collect(batch: Sequence[StreamAssignment]) -> None:
+            remaining.extend(each for each in batch if each.account == account_name and each.group < below)
+
+        async def work() -> None:
+            try:
+                while remaining and not errors:
+                    await self._assigner.delete(remaining.pop())
+            except ApiError as error:
+                errors.append(error)
+
+        # The registry lacks the streams of an account that is no longer configured.
+        await for_each_batch(list(self._meta.machine.by_group.values()), collect)
+        total = len(remaining)
+        self._log.info(f"JetStream is purging account {quote(account_name)}, which has {total} stream(s)", about)
+        async with trio.open_nursery() as nursery:
+            for _ in range(HOLDERS_MAX):
+                nursery.start_soon(work)
+        if errors:
+            error, deleted = errors[0], total - len(remaining) - len(errors)
+            outcome = f"stopped after {deleted} of {total} stream(s), {remedy}: {error.description}"
+            self._log.warn(f"The purge of account {quote(account_name)} has {outcome}", about)
+            raise ApiError(error.err_code, f"the purge has {outcome}", code=error.code)
+        self._log.info(f"JetStream has purged account {quote(account_name)}", about)

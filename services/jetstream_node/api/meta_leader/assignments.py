@@ -17,7 +17,7 @@ from services.jetstream_node.cluster.leaders import LeaderTracker, epoch
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.formats import check_stream_format, require_format
-from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import StreamConfig
@@ -70,7 +70,7 @@ class StreamAssigner:
         self._advise = advise
         self._log = log
         self.lock: Final = AssignmentLock()
-        self.account_locks: Final[defaultdict[int, AssignmentLock]] = defaultdict(AssignmentLock)
+        self.account_locks: Final[defaultdict[str, AssignmentLock]] = defaultdict(AssignmentLock)
         """Taken before `lock`, so that accounts take turns however many requests each has queued."""
         self.restoring: Final[set[int]] = set()
         """The groups into which this process is restoring a backup, and which no request has deleted."""
@@ -166,7 +166,7 @@ class StreamAssigner:
         except ApiError as error:
             # Do not delete on a timeout: the stream may already have accepted messages.
             if error.err_code == ErrorCode.STREAM_CREATE_FAILED:
-                await self.delete(account, stream)
+                await self.delete(stream.assignment)
             raise
         self._advise(account.number, advisories.stream_action(stream.name, "create"))
         return info
@@ -189,18 +189,16 @@ class StreamAssigner:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         self._advise(account.number, advisories.stream_action(stream.name, "modify"))
 
-    async def delete(self, account: Account, stream: Stream) -> bool:
+    async def delete(self, stream: StreamAssignment) -> bool:
         """Delete a stream with its messages and consumers. Return False if it is gone already. This takes the locks."""
-        name = stream.name
         # The account's creations wait until the stream has stopped accepting messages, as they may take over its subjects.
-        async with self.account_locks[account.number].hold(Mode.DELETE):
+        async with self.account_locks[stream.account].hold(Mode.DELETE):
             async with self.lock.hold(Mode.DELETE):
-                if account.streams.get(name) is not stream:
+                if (current := self._meta.machine.by_group.get(stream.group)) is None:
                     return False
-                hosts = stream.assignment.hosts
-                await self._meta.commit(entries.DeleteStream(account.name, name))
+                await self._meta.commit(entries.DeleteStream(current.account, current.config.name))
                 self.restoring.discard(stream.group)
-            await self._rpc.wait_removed(stream.group, hosts)
+            await self._rpc.wait_removed(stream.group, current.hosts)
         return True
 
     async def replace(self, account: Account, replacement: Stream) -> AssignmentChange:
@@ -245,7 +243,7 @@ class StreamAssigner:
                 # A restore holds the lock until its new stream is in `restoring`.
                 async with self.lock.hold():
                     is_stale = stream.assignment.restorer and stream.group not in self.restoring
-                if is_stale and await self.delete(account, stream):
+                if is_stale and await self.delete(stream.assignment):
                     self._log.warn(
                         f"JetStream has deleted stream '{account.name} > {stream.name}', whose restore was interrupted"
                     )

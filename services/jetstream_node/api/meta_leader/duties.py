@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from services.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.api.meta_leader.moves import StreamMover
 from services.jetstream_node.cluster.info import ClusterContext, build_meta_info
@@ -18,6 +19,7 @@ from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.advisories import domain_leader_elected
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.operations import META, GroupStatus
+from services.shared.process.ticks import wait_for_tick
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import Logger
@@ -35,6 +37,7 @@ class MetaLeaderTasks:
         self,
         assigner: StreamAssigner,
         mover: StreamMover,
+        purger: AccountPurger,
         machine: MetaStateMachine,
         store: WorkerClient,
         publisher: Publisher,
@@ -42,6 +45,7 @@ class MetaLeaderTasks:
     ) -> None:
         self._assigner = assigner
         self._mover = mover
+        self._purger = purger
         self._machine = machine
         self._store = store
         self._publisher = publisher
@@ -49,6 +53,7 @@ class MetaLeaderTasks:
 
     async def take_over(self) -> None:
         """Finish the previous meta leader's work and announce the election."""
+        self._purger.resume()
         await self._assigner.abort_stale_restores()
         for node_id in list(self._machine.removed):
             await self._mover.replace_removed(node_id, now=rfc3339(time.time_ns()))
@@ -70,7 +75,7 @@ class MetaLeaderTasks:
         """While this node is the meta leader, reconcile the placement after each change of the assignments or nodes."""
         machine, handled = self._machine, None
         while True:
-            await trio.sleep(RECONCILE_INTERVAL_S)
+            await wait_for_tick(RECONCILE_INTERVAL_S)
             if not machine.unsettled or not leaders.is_leader(META):
                 continue
             states = [(nodes.is_online(each), nodes.is_absent(each)) for each in machine.nodes]

@@ -202,4 +202,4 @@ class RequestRouter:
 def _find_stream(call: ApiCall) -> Stream | None:
     """Return the stream whose leader answers. The streams of an account without JetStream are never served."""
     is_served = call.endpoint.is_stream_scoped and call.account.limits is not None
-    return call.account.streams.get(call.args[0]) if is_served else None
+    return call.account.find_stream(call.args[0]) if is_served else None

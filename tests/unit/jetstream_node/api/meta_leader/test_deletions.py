@@ -1,39 +1,49 @@
 """Deletions keep other accounts waiting only for their commits, and their own account until the replicas are gone."""
 
-from types import SimpleNamespace
+from functools import partial
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from services.jetstream_node.api.meta_leader.account_purge import delete_streams_of
+from services.jetstream_node.api.meta_leader.account_purge import WAIT_S, AccountPurger
 from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, Mode
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.registry import Account, Registry
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.stored_formats import PURGES_FORMAT
 
 COUNT = 3 * HOLDERS_MAX
 
 
 class Node:
-    """Stands for the meta store, registry, peers and log of a meta leader. Accounts A and B have `COUNT` streams."""
+    """Stands for the meta store, peers and log of a meta leader. Accounts A and B have `COUNT` streams."""
 
-    def __init__(self, failing=""):
+    def __init__(self, failing="", store_format=PURGES_FORMAT):
         self.failing, self.may_commit, self.may_remove = failing, trio.Event(), trio.Event()
-        self.a, self.b = (SimpleNamespace(name=name, number=name, streams={}) for name in "AB")
-        self.by_group = {}
-        for account in (self.a, self.b):
+        self.a, self.b = (Account(name, ord(name), is_system=False, limits=None) for name in "AB")
+        self.machine, self.registry = MetaStateMachine(), Registry({each.number: each for each in (self.a, self.b)})
+        self.apply(entries.Barrier(store_format=store_format))
+        for account in "AB":
             for number in range(COUNT):
-                self.add(account, f"S{number}", group=len(self.by_group))
+                self.add(account, f"S{number}")
         self.lines = []
-        self.assigner = StreamAssigner(self, None, self, self, None, None, self)
+        self.assigner = StreamAssigner(self, None, self, self.registry, None, None, self)
+        self.purger = AccountPurger(self, self.assigner, self, self)
         self.creations = {}
         """For each account whose creation has got its locks, how many streams of A were gone by then."""
 
-    def add(self, account, name, *, group):
-        assignment = SimpleNamespace(hosts=(1,), restorer=0)
-        account.streams[name] = SimpleNamespace(name=name, group=group, assignment=assignment)
-        self.by_group[group] = account, account.streams[name]
+    def apply(self, entry):
+        if change := self.machine.apply(self.machine.applied + 1, entry):
+            self.registry.apply(change)
+        self.registry.set_purges(self.machine.purges)
+
+    def add(self, account, name, restorer=0):
+        self.apply(entries.CreateStream(account, StreamConfig(name=name), "", restorer=restorer))
 
     def info(self, text, about=None):
         self.lines.append(f"INF {text}")
@@ -41,31 +51,40 @@ class Node:
     def warn(self, text, about=None):
         self.lines.append(f"WRN {text}")
 
-    def remove(self, name):
-        del self.by_group[self.a.streams.pop(name).group]
+    def is_leader(self, group):
+        return True
+
+    def allow_all(self):
+        self.may_commit.set()
+        self.may_remove.set()
 
     async def commit(self, entry):
         await self.may_commit.wait()
-        if entry.name == self.failing:
+        if entry == entries.DeleteStream("A", self.failing):
             raise ApiError(ErrorCode.UNAVAILABLE)
-        self.remove(entry.name)
+        self.apply(entry)
+
+    async def wait_for(self, condition, *, timeout_s):
+        with trio.move_on_after(timeout_s):
+            while not condition():
+                await trio.sleep(0.01)
 
     async def wait_removed(self, group, hosts):
         await self.may_remove.wait()
 
     async def create(self, account):
-        async with self.assigner.account_locks[account.number].hold(Mode.CREATE), self.assigner.lock.hold(Mode.CREATE):
+        async with self.assigner.account_locks[account.name].hold(Mode.CREATE), self.assigner.lock.hold(Mode.CREATE):
             self.creations[account.name] = COUNT - len(self.a.streams)
 
 
 @pytest.mark.parametrize(("is_purge", "at_once", "deleted"), [(False, 1, 1), (True, HOLDERS_MAX, COUNT)])
 async def test_creation_waits_only_for_the_deletions_in_progress(is_purge, at_once, deleted):
-    node = Node()
+    node = Node(store_format=PURGES_FORMAT - 1)
     async with trio.open_nursery() as nursery:
         if is_purge:
-            nursery.start_soon(delete_streams_of, "A", node, node.assigner, node)
+            nursery.start_soon(node.purger.purge, "A")
         else:
-            nursery.start_soon(node.assigner.delete, node.a, node.a.streams["S0"])
+            nursery.start_soon(node.assigner.delete, node.a.streams["S0"].assignment)
         await wait_all_tasks_blocked()
         for account in (node.a, node.b):
             nursery.start_soon(node.create, account)
@@ -83,39 +102,91 @@ async def test_creation_waits_only_for_the_deletions_in_progress(is_purge, at_on
 async def test_new_stream_of_the_same_name_is_not_deleted():
     node = Node()
     old = node.a.streams["S0"]
-    node.remove("S0")
-    node.add(node.a, "S0", group=2 * COUNT)
-    assert not await node.assigner.delete(node.a, old)
+    node.apply(entries.DeleteStream("A", "S0"))
+    node.add("A", "S0")
+    assert not await node.assigner.delete(old.assignment)
     assert len(node.a.streams) == COUNT
 
 
-async def test_failure_ends_a_purge_after_the_deletions_in_progress():
-    node = Node(failing=f"S{COUNT - 1}")
-    node.may_commit.set()
-    node.may_remove.set()
+async def test_failure_ends_an_unrecorded_purge_after_the_deletions_in_progress():
+    node = Node(failing=f"S{COUNT - 1}", store_format=PURGES_FORMAT - 1)
+    node.allow_all()
     outcome = f"has stopped after {HOLDERS_MAX - 1} of {COUNT} stream"
     with pytest.raises(ApiError, match=outcome) as raised:
-        await delete_streams_of("A", node, node.assigner, node)
+        await node.purger.purge("A")
     assert (raised.value.err_code, len(node.a.streams)) == (ErrorCode.UNAVAILABLE, COUNT - (HOLDERS_MAX - 1))
     assert node.lines[-1].startswith(f'WRN The purge of account "A" {outcome}')
 
 
+async def test_slow_purge_is_answered_in_time_hides_its_streams_and_spares_later_ones(nursery, autojump_clock):
+    node = Node(failing="S5")
+    nursery.start_soon(node.purger.run)
+    node.may_commit.set()
+    await node.purger.purge("A")
+    assert (trio.current_time(), len(node.a.streams)) == (WAIT_S, COUNT - HOLDERS_MAX)
+    node.add("A", "LATER")
+    assert (node.a.stream_names(""), node.a.find_stream("S0")) == (["LATER"], None)
+    assert len(node.b.stream_names("")) == COUNT
+    node.may_remove.set()
+    await node.wait_for(lambda: node.lines[-1].startswith("WRN"), timeout_s=60)
+    assert "S5" in node.a.streams
+    node.failing = ""
+    await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
+    assert (list(node.a.streams), node.a.purged_below) == (["LATER"], 0)
+
+
+async def test_second_purge_includes_the_streams_created_during_the_first(nursery, autojump_clock):
+    node = Node()
+    nursery.start_soon(node.purger.run)
+    node.may_commit.set()
+    await node.purger.purge("A")
+    node.add("A", "BETWEEN")
+    await node.purger.purge("A")
+    node.add("A", "LATER")
+    restarted = MetaStateMachine()
+    restarted.restore(node.machine.snapshot())
+    assert restarted.purges == {"A": node.a.streams["LATER"].group}
+    node.may_remove.set()
+    await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
+    assert list(node.a.streams) == ["LATER"]
+
+
+async def test_creation_during_a_purge_deletes_its_namesake_and_waits_only_after_a_conflict(nursery, autojump_clock):
+    node = Node()
+    node.allow_all()
+    node.apply(entries.BeginPurge("A"))
+
+    async def count_streams(error=None):
+        if error and node.a.streams:
+            raise ApiError(error)
+        return len(node.a.streams)
+
+    create = partial(node.purger.run_after_purge, node.a, "S0")
+    assert await create(count_streams) == COUNT - 1
+    with pytest.raises(ApiError, match="bad request"):
+        await create(partial(count_streams, ErrorCode.BAD_REQUEST))
+    assert trio.current_time() == 0
+    with pytest.raises(ApiError, match="the account is still being purged, so try again: subjects overlap"):
+        await create(partial(count_streams, ErrorCode.SUBJECTS_OVERLAP))
+    nursery.start_soon(node.purger.run)
+    node.purger.resume()
+    assert await create(partial(count_streams, ErrorCode.MAX_STREAMS_REACHED)) == 0
+
+
 async def test_deletion_shows_a_running_restore_why_it_fails():
     node = Node()
-    node.may_commit.set()
-    node.may_remove.set()
+    node.allow_all()
     node.assigner.restoring.add(node.a.streams["S0"].group)
-    await node.assigner.delete(node.a, node.a.streams["S0"])
+    await node.assigner.delete(node.a.streams["S0"].assignment)
     assert not node.assigner.restoring
 
 
 async def test_interrupted_restore_is_deleted_with_a_warning_and_a_running_one_stays():
     node = Node()
-    node.may_commit.set()
-    node.may_remove.set()
-    interrupted, running = node.a.streams["S0"], node.a.streams["S1"]
-    interrupted.assignment.restorer = running.assignment.restorer = 1
-    node.assigner.restoring.add(running.group)
+    node.allow_all()
+    for name in ("INTERRUPTED", "RUNNING"):
+        node.add("A", name, restorer=1)
+    node.assigner.restoring.add(node.a.streams["RUNNING"].group)
     await node.assigner.abort_stale_restores()
-    assert list(node.a.streams) == [f"S{number}" for number in range(1, COUNT)]
-    assert node.lines == ["WRN JetStream has deleted stream 'A > S0', whose restore was interrupted"]
+    assert list(node.a.streams)[COUNT:] == ["RUNNING"]
+    assert node.lines == ["WRN JetStream has deleted stream 'A > INTERRUPTED', whose restore was interrupted"]
