@@ -16,9 +16,9 @@ pub struct Watchdog {
 impl Watchdog {
     /// A step is long once it has used `long_ns` of CPU time.
     #[new]
-    fn new(long_ns: u64) -> Self {
+    fn new(long_ns: u64) -> PyResult<Self> {
         steps::watch_this_thread(SharedThread::ControlPlane);
-        Self { watchdog: steps::Watchdog::new(long_ns) }
+        Ok(Self { watchdog: steps::Watchdog::new(long_ns)? })
     }
 
     /// Records that the control plane runs a task. The first task after `end_turn` starts a step.

@@ -1,9 +1,10 @@
 //! The stall detector: finds the steps that keep a shared thread from its other work.
 //!
 //! A step is one iteration of a thread's loop, without the wait for input. A watched thread only stores which step it is
-//! in and what it is doing, so it reads no clock and makes no system call. The [`Watchdog`] samples that from another
-//! thread, together with the thread's CPU time and its scheduler state.
+//! in and what it is doing, so it reads no clock. The [`Watchdog`] samples that from another thread, together with the
+//! thread's CPU time and its scheduler state. After a sample without any step it sleeps, and the next step starts its timer.
 
+mod alarm;
 mod probe;
 mod tally;
 mod watchdog;

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
-use super::{Activity, SharedThread};
+use super::{alarm, Activity, SharedThread};
 use crate::sys::{lock, ThreadClock};
 
 const NO_GROUP: u64 = u64::MAX;
@@ -59,6 +59,9 @@ impl Probe {
         let step = self.step.load(Relaxed);
         let is_change = (step % 2 == 1) != is_in_step;
         self.step.store(step + u64::from(is_change), Relaxed);
+        if is_change && is_in_step {
+            alarm::on_step_start();
+        }
         is_change
     }
 }

@@ -92,8 +92,12 @@ impl Tally {
         self.last.now_ns - self.start_ns
     }
 
+    pub(super) fn is_long(&self) -> bool {
+        self.cpu_ns >= self.limits.long_ns || self.blocked_ns >= BLOCKED_NS.max(self.limits.long_ns)
+    }
+
     fn report(&self, is_running: bool) -> Option<LongStep> {
-        if self.cpu_ns < self.limits.long_ns && self.blocked_ns < BLOCKED_NS.max(self.limits.long_ns) {
+        if !self.is_long() {
             return None;
         }
         let mut by_activity = BTreeMap::<Activity, u64>::new();

@@ -1,9 +1,11 @@
 //! Samples the watched threads of this process.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::{Duration, Instant};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use super::alarm::Alarm;
 use super::probe::Probe;
 use super::tally::{Limits, Sample, Tally};
 use super::{LongStep, SharedThread};
@@ -31,21 +33,21 @@ pub struct Watchdog {
     limits: Limits,
     start: Instant,
     running: Mutex<Vec<Running>>,
-    is_stopped: Mutex<bool>,
-    stopped: Condvar,
+    is_stopped: AtomicBool,
+    alarm: Arc<Alarm>,
 }
 
 impl Watchdog {
     /// A step is long once it has used `long_ns` of CPU time.
-    pub fn new(long_ns: u64) -> Self {
+    pub fn new(long_ns: u64) -> io::Result<Self> {
         let limits = Limits { long_ns, interval_ns: (long_ns / SAMPLES_MIN).clamp(INTERVAL_MIN_NS, INTERVAL_MAX_NS) };
-        Self {
+        Ok(Self {
             limits,
             start: Instant::now(),
             running: Mutex::default(),
             is_stopped: false.into(),
-            stopped: Condvar::new(),
-        }
+            alarm: Alarm::new(limits.interval_ns)?,
+        })
     }
 
     /// Samples until there are steps to report. Returns none after `stop`.
@@ -57,17 +59,24 @@ impl Watchdog {
         found
     }
 
-    /// Makes `wait` return.
+    /// Makes `wait` return within the interval between samples.
     pub fn stop(&self) {
-        *lock(&self.is_stopped) = true;
-        self.stopped.notify_all();
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.alarm.start();
     }
 
     /// Waits until the next sample is due. Returns false after `stop`.
     fn wait_interval(&self) -> bool {
-        let interval = Duration::from_nanos(self.limits.interval_ns);
-        let waited = self.stopped.wait_timeout_while(lock(&self.is_stopped), interval, |is_stopped| !*is_stopped);
-        waited.is_ok_and(|(is_stopped, _)| !*is_stopped)
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return false;
+        }
+        if lock(&self.running).is_empty() {
+            self.alarm.start_with_step(|| Probe::all().iter().any(|probe| probe.step().is_some()));
+        } else {
+            self.alarm.start();
+        }
+        self.alarm.wait();
+        !self.is_stopped.load(Ordering::Relaxed)
     }
 
     fn sample_all(&self, found: &mut Vec<LongStep>) {
@@ -105,5 +114,41 @@ impl Watchdog {
             cpu_ns: probe.clock.cpu_ns()?,
             now_ns: self.start.elapsed().as_nanos() as u64,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+    use crate::steps::{watch_this_thread, Activity};
+
+    #[test]
+    fn step_of_a_thread_that_was_idle_is_reported_and_stop_ends_the_wait() {
+        let watchdog = Watchdog::new(1_000_000).unwrap();
+        let (sender, reports) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while let found @ [_, ..] = &watchdog.wait()[..] {
+                    found
+                        .iter()
+                        .filter(|step| step.activity == Activity::Backup)
+                        .for_each(|step| _ = sender.send(step.group));
+                }
+            });
+            watch_this_thread(SharedThread::StreamWorker);
+            for group in 0..3 {
+                let step = Activity::Backup.enter_for(group);
+                let is_long = |running: &Running| running.tally.is_long();
+                while !lock(&watchdog.running).iter().any(is_long) {
+                    (0..100_000).for_each(|_| std::hint::spin_loop());
+                }
+                drop(step);
+                while reports.recv().unwrap() != Some(group) {}
+            }
+            watchdog.stop();
+        });
     }
 }
