@@ -1,89 +1,23 @@
 //! Reads the store of a stopped node without changing it: checkpoints from disk, later WAL entries replayed in memory.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use natsfleet_streams::api::{Query, QueryReply};
 use natsfleet_streams::entry;
-use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
 use natsfleet_streams::store::Unreadable;
 use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
-use natsfleet_streams::wal::{FileError, WalExtent, WalFiles};
 
 use super::block_files::BlockFiles;
 use super::checkpoint_files;
-use super::encryption::{EncryptedFile, FileId, Keys};
+use super::encryption::Keys;
 use super::manifest::Manifest;
 use super::stream_files::StreamFiles;
 use super::wal::{describe_corruption, META};
-use super::wal_files::{list_segments, read_payloads, segment_path, WAL_DIRECTORY};
-
-/// WAL segments; every change is discarded.
-struct ReadOnlyWal {
-    directory: PathBuf,
-    keys: Keys,
-    extent: Option<WalExtent>,
-}
-
-impl ReadOnlyWal {
-    fn with_segment<T>(
-        &self,
-        segment: u64,
-        action: impl FnOnce(EncryptedFile) -> io::Result<T>,
-    ) -> Result<T, FileError> {
-        let file = File::open(segment_path(&self.directory, segment));
-        let content = file.and_then(|file| EncryptedFile::new(file, FileId::Segment(segment), &self.keys));
-        content.and_then(action).map_err(|error| FileError::Other(error.to_string()))
-    }
-}
-
-impl WalFiles for ReadOnlyWal {
-    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
-        self.with_segment(segment, |content| content.salvage(offset, into))
-    }
-
-    fn read_payloads(&mut self, name: PayloadFileName, offset: u64, into: &mut [u8]) -> Result<(), FileError> {
-        read_payloads(&self.directory, name, offset, into).map_err(|error| FileError::Other(error.to_string()))
-    }
-
-    fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
-        self.with_segment(segment, |content| content.unreadable_bytes())
-    }
-
-    fn recorded_extent(&mut self) -> Option<WalExtent> {
-        self.extent
-    }
-
-    fn list(&mut self) -> Result<Vec<u64>, FileError> {
-        if self.directory.exists() {
-            list_segments(&self.directory)
-        } else {
-            Ok(Vec::new())
-        }
-    }
-
-    fn create(&mut self, _: u64, _: u64) -> Result<(), FileError> {
-        Ok(())
-    }
-
-    fn write(&mut self, _: u64, _: u64, _: &[u8]) -> Result<(), FileError> {
-        Ok(())
-    }
-
-    fn sync(&mut self, _: u64) -> Result<(), FileError> {
-        Ok(())
-    }
-
-    fn close(&mut self, _: u64, _: u64) {}
-
-    fn remove(&mut self, _: u64) {}
-
-    fn quarantine(&mut self, _: u64, _: &str) {}
-}
+use super::wal_files::{ReadOnlyWal, WAL_DIRECTORY};
 
 /// A store, with one stream open at a time.
 pub struct OfflineStore {
@@ -97,8 +31,7 @@ impl OfflineStore {
     /// Reads the WAL of the node with ID `node`.
     pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
         let mut manifest = Manifest::read(directory)?;
-        let log =
-            ReadOnlyWal { directory: directory.join(WAL_DIRECTORY), keys: keys.clone(), extent: manifest.extent() };
+        let log = ReadOnlyWal::new(directory.join(WAL_DIRECTORY), keys.clone(), manifest.extent());
         let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
         let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
         let notices = raft.take_notices();

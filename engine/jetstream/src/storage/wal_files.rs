@@ -11,6 +11,7 @@ mod damage;
 mod offload;
 mod output;
 mod payloads;
+mod read_only;
 mod removals;
 mod thread;
 
@@ -25,13 +26,13 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::wal::{BackgroundRead, FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
+use natsfleet_streams::wal::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
 use self::damage::Watch;
 use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
-pub(super) use self::payloads::read_payloads;
-use self::payloads::{list_payloads, Payloads};
+use self::payloads::{list_payloads, read_payloads, Payloads};
+pub(super) use self::read_only::ReadOnlyWal;
 use self::removals::Removals;
 use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
@@ -85,7 +86,7 @@ pub struct WalDir {
     is_restore_failing: bool,
     payloads: Payloads,
     removals: Removals,
-    /// Reads segments back, to find damage.
+    /// Reads segments back: to find damage, for followers and to move entries.
     reader: TaskPool,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
@@ -515,17 +516,17 @@ impl WalFiles for WalDir {
             .map_err(|error| to_file_error(&error))
     }
 
-    /// Only a segment with direct writes needs the thread. The others are most likely still in the page cache.
-    fn start_read(&mut self, segment: u64, offset: u64, length: usize) -> Option<BackgroundRead> {
-        let opened = self.open.get(&segment).filter(|opened| opened.is_direct && self.thread.is_some())?;
-        let (file, read) = (opened.content.file().try_clone().ok()?, BackgroundRead::default());
-        let result = Arc::clone(&read);
-        self.reader.spawn(move || {
-            let mut bytes = vec![0; length];
-            let read = file.read_exact_at(&mut bytes, offset);
-            result.get_or_init(|| if read.is_ok() { bytes } else { Vec::new() });
-        });
-        Some(read)
+    fn bypasses_page_cache(&self, segment: u64) -> bool {
+        self.open.get(&segment).is_some_and(|opened| opened.is_direct)
+    }
+
+    fn read_later(&mut self, job: ReadJob) -> Option<ReadJob> {
+        if self.thread.is_none() {
+            return Some(job);
+        }
+        let mut files = ReadOnlyWal::new(self.directory.clone(), self.keys.clone(), None);
+        self.reader.spawn(move || job(&mut files));
+        None
     }
 
     fn close(&mut self, segment: u64, bytes: u64) {

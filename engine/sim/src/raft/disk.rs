@@ -1,10 +1,13 @@
 //! A simulated WAL disk that loses unsynced data, tears writes and returns stale chunks.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::rc::Rc;
 use std::task::Poll;
 
 use natsfleet_streams::formats::PayloadFileName;
-use natsfleet_streams::wal::{FileError, PayloadFile, WalFiles};
+use natsfleet_streams::wal::{FileError, PayloadFile, ReadJob, WalFiles};
 
 use crate::rng::SimRng;
 
@@ -69,6 +72,18 @@ pub struct Disk {
     /// The operations that are left of each submission, or its error.
     submitted: VecDeque<Result<VecDeque<Deferred>, FileError>>,
     stalled_until_ns: u64,
+    /// `None` until the first `continue_reads`, so that a simulation without that call reads at once.
+    reads: Option<WaitingReads>,
+}
+
+/// The jobs that another thread would run.
+#[derive(Clone, Default)]
+struct WaitingReads(Rc<RefCell<VecDeque<ReadJob>>>);
+
+impl fmt::Debug for WaitingReads {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} waiting reads", self.0.borrow().len())
+    }
 }
 
 impl Disk {
@@ -76,7 +91,17 @@ impl Disk {
     pub fn restart(&mut self, background: Option<SimRng>) {
         self.discard_deferred();
         self.submitted.clear();
+        self.reads = None;
         (self.background, self.stalled_until_ns) = (background, 0);
+    }
+
+    /// Runs some of the waiting reads. From now on, a disk with background writes defers its reads too.
+    pub fn continue_reads(&mut self) {
+        let reads = self.reads.get_or_insert_default().clone();
+        while !reads.0.borrow().is_empty() && self.background.as_mut().is_none_or(|rng| rng.percent(60)) {
+            let job = reads.0.borrow_mut().pop_front();
+            job.into_iter().for_each(|job| job(self));
+        }
     }
 
     /// Returns whether a background write has been stalled in the last `interval_ns`.
@@ -274,6 +299,12 @@ impl WalFiles for Disk {
         let read = from.len().min(buffer.len());
         buffer[..read].copy_from_slice(&from[..read]);
         Ok(read)
+    }
+
+    fn read_later(&mut self, job: ReadJob) -> Option<ReadJob> {
+        let Some(reads) = self.reads.as_ref().filter(|_| self.background.is_some()) else { return Some(job) };
+        reads.0.borrow_mut().push_back(job);
+        None
     }
 
     fn close(&mut self, segment: u64, bytes: u64) {

@@ -265,6 +265,7 @@ impl Node {
     pub fn poll(&mut self, now_ns: u64, checker: &mut InvariantChecker) -> Result<Vec<Packet>, String> {
         let Some(raft) = &mut self.raft else { return Ok(Vec::new()) };
         raft.files().now_ns = now_ns;
+        raft.files().continue_reads();
         let (mut ready, mut packets) = (Ready::default(), Vec::new());
         raft.take_early_packets(now_ns, &mut packets);
         raft.ready_with(now_ns, &mut ready, &mut Planner(&mut self.streams));

@@ -1,6 +1,7 @@
 //! WAL eviction: old segments are deleted once their entries are checkpointed or moved to the newest segment.
 
 use super::types::{GroupId, Ready};
+use super::wal_reads::RelocationReason;
 use super::MultiRaft;
 use crate::wal::WalFiles;
 
@@ -62,7 +63,8 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 
     pub(super) fn evict(&mut self, now_ns: u64, out: &mut Ready) {
-        self.move_retained(now_ns);
+        self.move_retained();
+        self.finish_relocations(now_ns);
         let can_write = self.wal.fault().is_none();
         if can_write && (self.pending_writes.unreferenced.is_some() || self.remove_unreferenced(now_ns)) {
             return;
@@ -73,7 +75,9 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         self.eviction.due_ns = now_ns + RETRY_NS;
         let requested_to = std::mem::replace(&mut self.eviction.requested_to, to).min(to);
-        let mut budget = if can_write { self.move_budget(now_ns) } else { 0 };
+        let can_move = can_write && !self.wal_reads.is_reading_for(RelocationReason::NoCheckpoint);
+        let mut moves = Vec::new();
+        let mut budget = if can_move { self.move_budget(now_ns) } else { 0 };
         for replica in self.replicas.values_mut() {
             let evictable = replica.retained_after().map_or(u64::MAX, |(after, _)| after);
             let Some(last) = replica.log.indexes_in(to, evictable).last() else { continue };
@@ -85,10 +89,14 @@ impl<F: WalFiles> MultiRaft<F> {
             let remaining: Vec<u64> = replica.log.indexes_in(requested_to, evictable).collect();
             let slots = remaining.iter().filter_map(|index| replica.log.slot(*index));
             let bytes: u64 = slots.map(|slot| u64::from(slot.bytes)).sum();
-            if bytes < budget {
+            if bytes < budget && !remaining.is_empty() {
                 budget -= bytes;
-                self.pending_writes.relocate_entries(replica, &remaining, &mut self.wal);
+                moves.push((replica.group, remaining));
             }
+        }
+        if !moves.is_empty() {
+            self.start_relocation(moves, RelocationReason::NoCheckpoint);
+            self.finish_relocations(now_ns);
         }
         self.review_retention(to, now_ns);
     }

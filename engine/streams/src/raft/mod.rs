@@ -54,6 +54,7 @@ mod tests;
 mod timers;
 mod transport;
 mod types;
+mod wal_reads;
 
 pub use health::Unhealthy;
 pub use invariants::BrokenInvariant;

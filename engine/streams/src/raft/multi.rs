@@ -23,6 +23,7 @@ use super::types::{
     FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, RecoveredGroup, Role,
     SnapshotChunk, SnapshotEvent,
 };
+use super::wal_reads::WalReads;
 use crate::wal::{FileError, Wal, WalFiles};
 
 /// Entries that a follower of a busy group may lack and still be current.
@@ -54,6 +55,7 @@ pub struct MultiRaft<F> {
     pub(super) eviction: Eviction,
     pub(super) catch_up: CatchUpBudget,
     pub(super) retention: Retention,
+    pub(super) wal_reads: WalReads,
     pub(super) removed: Vec<(GroupId, u32)>,
     pub(super) outbox: Vec<Envelope>,
     pub(super) snapshots: Vec<SnapshotEvent>,
@@ -100,6 +102,7 @@ impl<F: WalFiles> MultiRaft<F> {
             eviction: Eviction::default(),
             catch_up: CatchUpBudget::default(),
             retention: Retention::default(),
+            wal_reads: WalReads::default(),
             removed: Vec::new(),
             outbox: Vec::new(),
             snapshots: Vec::new(),
@@ -452,7 +455,10 @@ impl<F: WalFiles> MultiRaft<F> {
         let wal = self.wal.marker_due_ns().into_iter().chain(self.wal.retry_ns()).chain(self.eviction_due_ns());
         let is_idle = !self.wal.is_writing();
         let due_ns = wal.filter(|_| is_idle).chain([self.due_ns]).chain(self.deferred.due_ns);
-        let due_ns = due_ns.chain(self.background.overlap_due_ns).min();
+        let due_ns = due_ns
+            .chain(self.background.overlap_due_ns)
+            .chain(self.wal_reads.due_ns(is_idle && self.wal.fault().is_none()))
+            .min();
         let has_records = self.wal.is_pending() || self.has_unsynced_removals();
         let can_write = is_idle && self.wal.fault().is_none();
         let busy = !self.dirty.is_empty() || self.nodes.has_packets() || has_records && can_write;

@@ -7,6 +7,7 @@ use natsfleet_core::invariants::{require, Checked};
 
 use super::membership::ConfState;
 use super::types::PeerId;
+use crate::wal::RecordReads;
 
 /// Maximum unacknowledged bytes per follower.
 const MAX_INFLIGHT_BYTES: usize = 4 << 20;
@@ -68,6 +69,8 @@ pub struct Progress {
     pub sent_commit: u64,
     pub state: ProgressState,
     pub catch_up: Option<CatchUp>,
+    /// The entries of its next message, while they are read from the WAL.
+    pub reads: Option<RecordReads>,
     /// The last index and the size of each unacknowledged message. The indexes ascend, and lie strictly between
     /// `matched` and `next`. Empty while probing.
     inflights: VecDeque<(u64, usize)>,
@@ -89,6 +92,7 @@ impl Progress {
             sent_commit: 0,
             state: ProgressState::Probe { sent: false },
             catch_up: None,
+            reads: None,
             inflights: VecDeque::new(),
             inflight_bytes: 0,
         }

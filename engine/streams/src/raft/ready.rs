@@ -11,7 +11,7 @@ use super::replica::Replica;
 use super::types::{CommittedEntry, GroupId, Notice, Ready, Role};
 use super::MultiRaft;
 use crate::formats::PayloadFileName;
-use crate::wal::{FileError, LogPosition, PayloadFile, Record, Wal, WalFiles};
+use crate::wal::{FileError, LogPosition, PayloadFile, Record, RecordReads, Wal, WalFiles};
 
 /// Soft limit on payload bytes delivered per group in one `Ready`.
 const MAX_APPLY_BYTES: usize = 16 << 20;
@@ -74,6 +74,7 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Like `ready`, and writes the payload files that `planner` asks for.
     pub fn ready_with(&mut self, now_ns: u64, out: &mut Ready, planner: &mut impl PayloadPlanner) {
         self.poll_writes(now_ns, out);
+        self.poll_wal_reads(now_ns);
         self.replicate(now_ns);
         let mut dirty = std::mem::take(&mut self.dirty);
         self.schedule_writes(&dirty, now_ns);
@@ -375,12 +376,12 @@ impl PendingWrites {
         &mut self,
         replica: &mut Replica,
         indexes: &[u64],
-        wal: &mut Wal<F>,
+        (wal, reads): (&mut Wal<F>, &RecordReads),
     ) -> bool {
         let mut is_readable = true;
         for &index in indexes {
             let Some(slot) = replica.log.slot(index) else { continue };
-            let data = slot.data.clone().or_else(|| wal.read(slot.position, slot.bytes).map(Arc::new));
+            let data = slot.data.clone().or_else(|| wal.read_from(reads, slot.position, slot.bytes));
             is_readable &= data.is_some();
             let Some(data) = data else { continue };
             replica.serial = replica.serial.wrapping_add(1);

@@ -1,19 +1,20 @@
 //! Log replication: the entries, heartbeats and snapshot chunks that leaders send.
 
-use std::sync::Arc;
-
-use super::log::{Entry, RaftLog};
+use super::log::{Entry, RaftLog, Slot};
 use super::message::{Append, Envelope, InstallSnapshot, Message, SyncTerms};
 use super::progress::{LeaderState, Progress, ProgressState};
 use super::replica::{RaftState, Replica};
 use super::snapshot_transfer::start_snapshot;
 use super::transport::Nodes;
 use super::types::{GroupId, Notice, PeerId};
+use super::wal_reads::{read_slots, WalReads};
 use super::MultiRaft;
-use crate::wal::{Wal, WalFiles};
+use crate::wal::{LogPosition, RecordReads, Wal, WalFiles};
 
 /// Soft limit on entry bytes per message; the last entry may exceed it.
 const MESSAGE_BYTES: usize = 512 << 10;
+/// What flow control counts for an entry besides its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// An unacknowledged chunk is resent after this many heartbeat intervals.
 const CHUNK_RETRY_HEARTBEATS: u64 = 8;
 
@@ -74,7 +75,8 @@ impl<F: WalFiles> MultiRaft<F> {
             let LeaderState { followers, round, send_heartbeat, .. } = &mut **leader_state;
             let send_heartbeat = std::mem::take(send_heartbeat);
             for progress in followers {
-                let result = send(&sender, progress, log, *round, send_heartbeat, (&mut self.wal, &mut self.nodes));
+                let parts = (&mut self.wal, &mut self.wal_reads, &mut self.nodes);
+                let result = send(&sender, progress, log, *round, send_heartbeat, parts);
                 let needs_snapshot = result.is_err() || progress.next <= log.compacted();
                 if needs_snapshot
                     && is_responding(progress)
@@ -96,7 +98,7 @@ fn send<F: WalFiles>(
     log: &RaftLog,
     round: u64,
     mut send_heartbeat: bool,
-    (wal, nodes): (&mut Wal<F>, &mut Nodes),
+    (wal, wal_reads, nodes): (&mut Wal<F>, &mut WalReads, &mut Nodes),
 ) -> Result<(), Notice> {
     let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
     if let (ProgressState::Snapshot(snapshot), true) = (&mut progress.state, is_alive) {
@@ -115,6 +117,9 @@ fn send<F: WalFiles>(
             sender.send(progress.peer, Message::InstallSnapshot(chunk), nodes);
         }
     }
+    if !is_alive || !(log.compacted() + 1..=log.last_index()).contains(&progress.next) {
+        progress.reads = None;
+    }
     // If the next entry is compacted, heartbeats refer to the compacted index instead.
     let is_behind = progress.next <= log.compacted();
     let limit = if progress.is_catching_up(sender.commit) { sender.catch_up_share } else { usize::MAX };
@@ -130,26 +135,56 @@ fn send<F: WalFiles>(
             entries: Vec::new(),
             sync: sender.sync,
         };
-        let mut bytes = 0;
         if is_alive && !is_behind {
-            let bytes_max = progress.window(limit).min(MESSAGE_BYTES);
-            while let Some(slot) = log.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < bytes_max) {
-                let data = match &slot.data {
-                    Some(data) => data.clone(),
-                    None => Arc::new(wal.read(slot.position, slot.bytes).ok_or(Notice::Corrupt {
-                        segment: slot.position.segment,
-                        from: slot.position.offset.into(),
-                        to: u64::from(slot.position.offset) + u64::from(slot.bytes),
-                    })?),
-                };
-                bytes += data.len() + 16;
-                append.entries.push(Entry { term: slot.term, entry_type: slot.entry_type, data });
-            }
+            let slots = next_slots(log, prev, progress.window(limit).min(MESSAGE_BYTES));
+            append.entries = take_entries(slots, &mut progress.reads, sender.group, (wal, wal_reads))?;
         }
+        if append.entries.is_empty() && !send_heartbeat {
+            break;
+        }
+        let bytes = append.entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD_BYTES).sum();
         progress.sent_commit = sender.commit;
         progress.record_sent(prev + append.entries.len() as u64, bytes);
         sender.send(progress.peer, Message::Append(append), nodes);
         send_heartbeat = false;
     }
     Ok(())
+}
+
+/// Iterates over the entries after `prev`, up to the one that reaches `bytes_max`.
+fn next_slots(log: &RaftLog, prev: u64, bytes_max: usize) -> impl Iterator<Item = &Slot> + Clone {
+    (prev + 1..).map_while(|index| log.slot(index)).scan(0, move |bytes, slot| {
+        let before = std::mem::replace(bytes, *bytes + slot.bytes as usize + ENTRY_OVERHEAD_BYTES);
+        (before < bytes_max).then_some(slot)
+    })
+}
+
+/// Returns those of the entries that are in memory, up to the first that is not. If that is the very first, another
+/// thread reads them all, and the group is processed again when it has.
+fn take_entries<'a, F: WalFiles>(
+    slots: impl Iterator<Item = &'a Slot> + Clone,
+    reads: &mut Option<RecordReads>,
+    group: GroupId,
+    (wal, wal_reads): (&mut Wal<F>, &mut WalReads),
+) -> Result<Vec<Entry>, Notice> {
+    let is_loaded = |slot: &Slot, reads: &Option<RecordReads>| {
+        slot.data.is_some() || reads.as_ref().is_some_and(|reads| reads.covers(slot.position))
+    };
+    let Some(first) = slots.clone().next() else { return Ok(Vec::new()) };
+    if !is_loaded(first, reads) && reads.as_ref().is_none_or(RecordReads::has_ended) {
+        let started = reads.insert(read_slots(wal, slots.clone()));
+        wal_reads.for_followers.extend((!started.has_ended()).then(|| (group, started.clone())));
+    }
+    if !is_loaded(first, reads) {
+        return Ok(Vec::new());
+    }
+    let reads = reads.take();
+    let entries = slots.take_while(|slot| is_loaded(slot, &reads)).map(|slot| {
+        let data = slot.data.clone().or_else(|| wal.read_from(reads.as_ref()?, slot.position, slot.bytes));
+        let LogPosition { segment, offset } = slot.position;
+        let corrupt =
+            || Notice::Corrupt { segment, from: offset.into(), to: u64::from(offset) + u64::from(slot.bytes) };
+        Ok(Entry { term: slot.term, entry_type: slot.entry_type, data: data.ok_or_else(corrupt)? })
+    });
+    entries.collect()
 }

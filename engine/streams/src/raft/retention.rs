@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use super::progress::{Progress, ProgressState};
 use super::replica::{Context, Replica};
 use super::types::{CatchUpPhase, CatchUpStatus, GiveUpCause, GroupId, Notice, PeerId};
+use super::wal_reads::RelocationReason;
 use super::MultiRaft;
 use crate::wal::WalFiles;
 
@@ -194,10 +195,11 @@ impl<F: WalFiles> MultiRaft<F> {
         });
     }
 
-    /// Adds the next few retained entries of the current pass to the next WAL write.
-    pub(super) fn move_retained(&mut self, now_ns: u64) {
+    /// Starts to move the next few retained entries of the current pass, unless the previous ones are still being read.
+    pub(super) fn move_retained(&mut self) {
         let mut budget = STEP_BYTES_MAX.min(self.settings.segment_bytes / 2);
-        while !self.wal.is_pending() && self.wal.space_error().is_none() {
+        let is_reading = self.wal_reads.is_reading_for(RelocationReason::Retained);
+        while !is_reading && !self.wal.is_pending() && self.wal.space_error().is_none() {
             let Some((group, range)) = self.retention.moves.pop_first() else { return };
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
             let Some((after, _)) = replica.retained_after() else { continue };
@@ -208,10 +210,14 @@ impl<F: WalFiles> MultiRaft<F> {
                 indexes.push(index);
             }
             let Some(&last) = indexes.last() else { continue };
-            match self.pending_writes.relocate_entries(replica, &indexes, &mut self.wal) {
-                true => _ = self.retention.moves.insert(group, last + 1..=*range.end()),
-                false => self.give_up_slowest(group, GiveUpCause::Unreadable, now_ns),
-            }
+            self.retention.moves.insert(group, last + 1..=*range.end());
+            return self.start_relocation(vec![(group, indexes)], RelocationReason::Retained);
         }
+    }
+
+    /// Ends the pass of a group whose retained entries cannot be read.
+    pub(super) fn on_retained_unreadable(&mut self, group: GroupId, now_ns: u64) {
+        self.retention.moves.remove(&group);
+        self.give_up_slowest(group, GiveUpCause::Unreadable, now_ns);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the `MultiRaft` API. The simulator covers random faults.
 
 mod waits;
+mod wal_reads;
 
 use super::*;
 use crate::wal::tests::memory::MemoryFiles;

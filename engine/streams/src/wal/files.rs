@@ -3,13 +3,13 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Poll;
 
 use crate::formats::PayloadFileName;
 
-/// The bytes of a read on another thread, once it has ended. There are none after an error.
-pub type BackgroundRead = Arc<OnceLock<Vec<u8>>>;
+/// Reads from files that show what has been written to the WAL so far.
+pub type ReadJob = Box<dyn FnOnce(&mut dyn WalFiles) + Send>;
 
 /// A failed file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,10 +167,14 @@ pub trait WalFiles {
     /// Reads into `buffer` from `offset` and returns the number of bytes read.
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError>;
 
-    /// Starts a `read` on another thread, which also leaves the bytes in the page cache. Returns `None` if the caller
-    /// should read them itself.
-    fn start_read(&mut self, _segment: u64, _offset: u64, _length: usize) -> Option<BackgroundRead> {
-        None
+    /// Returns whether a segment's writes bypass the page cache, so that reading even the latest one waits for the disk.
+    fn bypasses_page_cache(&self, _segment: u64) -> bool {
+        false
+    }
+
+    /// Runs a job on another thread, after the earlier ones. Returns it if the caller has to run it.
+    fn read_later(&mut self, job: ReadJob) -> Option<ReadJob> {
+        Some(job)
     }
 
     /// Ends writing to a segment. Space after `bytes` may be released.

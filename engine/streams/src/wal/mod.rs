@@ -6,6 +6,7 @@
 mod files;
 mod payloads;
 mod pending;
+mod reader;
 mod record;
 mod recovery;
 mod scrub;
@@ -14,8 +15,9 @@ mod segment;
 pub(crate) mod tests;
 mod writer;
 
-pub use files::{BackgroundRead, FileError, Part, PayloadFile, SegmentChange, WalExtent, WalFiles};
+pub use files::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 pub use payloads::{PayloadRef, EXTERNAL_BYTES_MIN};
+pub use reader::RecordReads;
 pub use record::{encode_record, encoded_size, read_u32, read_u64, Record};
 pub use recovery::{RecoveryEvent, WHOLE_SEGMENT};
 pub use scrub::ReadMode;

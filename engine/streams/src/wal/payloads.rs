@@ -58,7 +58,7 @@ pub(super) fn is_external(record: &Record<'_>) -> bool {
 }
 
 /// Returns the whole body of an external record in `segment`, or `None` if its payload file is missing or damaged.
-pub(super) fn resolve(files: &mut impl WalFiles, segment: u64, stored: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn resolve(files: &mut dyn WalFiles, segment: u64, stored: &[u8]) -> Option<Vec<u8>> {
     let mut rest = Reader(stored);
     let (length, checksum, number, count) = (rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?);
     let part = |_| Some(PayloadRef { at: rest.u32()?, file_offset: rest.u32()?, bytes: rest.u32()? });

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::files::{BackgroundRead, SegmentChange, WalFiles};
+use super::files::{SegmentChange, WalFiles};
+use super::reader::BackgroundRead;
 use super::record::{ChecksumSeed, HEADER_BYTES};
 use super::segment::{SegmentHeader, PREAMBLE_BYTES, SECTOR_BYTES};
 use super::writer::{LogPosition, Wal};
@@ -83,7 +84,7 @@ impl<F: WalFiles> Wal<F> {
 
     fn start_load(&mut self, start: LogPosition, length: usize, mode: ReadMode) -> Option<Load> {
         (mode == ReadMode::Background).then_some(())?;
-        Some(Load { start, length, bytes: self.files().start_read(start.segment, start.offset.into(), length)? })
+        Some(Load { start, length, bytes: self.start_raw_read(start, length)? })
     }
 
     /// Starts to read the next probe. Returns those that the caller has to read, because another thread has not found them.

@@ -9,7 +9,7 @@ use self::flight::Flight;
 use super::files::{FileError, PayloadFile, WalExtent, WalFiles};
 use super::payloads::{self, PayloadRef};
 use super::pending::PendingRecords;
-use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
+use super::record::{encode_record, ChecksumSeed, Record};
 use super::scrub::Scrub;
 use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES, SECTOR_BYTES};
 use crate::formats::PayloadFileName;
@@ -26,7 +26,7 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 const RESERVE_HEADROOM_BYTES: u64 = 128 << 10;
 
 /// Position of a record in the WAL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPosition {
     /// Segment number.
     pub segment: u64,
@@ -513,21 +513,6 @@ impl<F: WalFiles> Wal<F> {
         self.files.write(number, at, &bytes)?;
         (self.markers_written, self.marked, self.marked_ns) = (self.markers_written + 1, self.durable_end, now_ns);
         Ok(())
-    }
-
-    /// Reads a record's body. Returns `None` if it is unreadable or corrupt.
-    pub fn read(&mut self, position: LogPosition, body_bytes: u32) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; encoded_size(body_bytes as usize)];
-        let read = self.files.read(position.segment, u64::from(position.offset), &mut bytes).ok()?;
-        let seed = ChecksumSeed::new(self.id, position.segment);
-        let record = seed.verify(&bytes[..read], position.offset)?.record;
-        if payloads::is_external(&record) {
-            return payloads::resolve(&mut self.files, position.segment, record.body);
-        }
-        let length = record.body.len();
-        bytes.drain(..HEADER_BYTES);
-        bytes.truncate(length);
-        Some(bytes)
     }
 
     /// Adds a reference to a segment, which prevents its removal.

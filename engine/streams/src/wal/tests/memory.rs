@@ -1,11 +1,12 @@
 //! In-memory WAL storage that tests can inspect and corrupt.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use crate::formats::PayloadFileName;
-use crate::wal::{BackgroundRead, FileError, PayloadFile, SegmentChange, WalExtent, WalFiles};
+use crate::wal::{FileError, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
 /// Clones share the same files.
 #[derive(Debug, Clone, Default)]
@@ -28,11 +29,12 @@ pub(crate) struct MemoryFiles {
     pub reads: usize,
 }
 
-#[derive(Debug)]
-pub(crate) struct StartedRead {
-    segment: u64,
-    range: std::ops::Range<usize>,
-    result: BackgroundRead,
+pub(crate) struct StartedRead(ReadJob);
+
+impl fmt::Debug for StartedRead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StartedRead")
+    }
 }
 
 impl MemoryFiles {
@@ -42,9 +44,7 @@ impl MemoryFiles {
     }
 
     pub fn finish_reads(&self) {
-        for StartedRead { segment, range, result } in self.started_reads.as_ref().unwrap().lock().unwrap().drain(..) {
-            result.set(self.files.lock().unwrap()[&segment][range].to_vec()).unwrap();
-        }
+        self.started_reads.as_ref().unwrap().lock().unwrap().drain(..).for_each(|read| read.0(&mut self.clone()));
     }
 
     pub fn set_full(&self, full: bool) {
@@ -113,10 +113,14 @@ impl WalFiles for MemoryFiles {
         }
     }
 
-    fn start_read(&mut self, segment: u64, offset: u64, length: usize) -> Option<BackgroundRead> {
-        let (range, result) = (offset as usize..offset as usize + length, BackgroundRead::default());
-        self.started_reads.as_ref()?.lock().unwrap().push(StartedRead { segment, range, result: Arc::clone(&result) });
-        Some(result)
+    fn bypasses_page_cache(&self, _segment: u64) -> bool {
+        true
+    }
+
+    fn read_later(&mut self, job: ReadJob) -> Option<ReadJob> {
+        let Some(started) = &self.started_reads else { return Some(job) };
+        started.lock().unwrap().push(StartedRead(job));
+        None
     }
 
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
