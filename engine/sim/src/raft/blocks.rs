@@ -2,12 +2,13 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::store::{
-    has_valid_checksum, BlockStorage, CheckpointWrites, FileName, IndexCache, PageFile, Rewrite, StateHeader,
-    StorageError,
+    has_valid_checksum, BlockStorage, CheckpointWrites, FileName, IndexCache, LoadPriority, PageFile, Rewrite,
+    StateHeader, StorageError,
 };
 use natsfleet_streams::wal::PayloadFile;
 
@@ -96,6 +97,8 @@ struct Files {
     background: Option<Background>,
     /// The rewrite that another thread would perform, and whether it has.
     rewrite: Option<(Rewrite, bool)>,
+    /// Decides which data is not in the page cache. Without it, all is.
+    page_cache: Option<SimRng>,
 }
 
 /// The state of a checkpoint that another thread would write.
@@ -130,6 +133,11 @@ impl Files {
 pub struct FaultyBlocks(Rc<RefCell<Files>>);
 
 impl FaultyBlocks {
+    /// Makes some reads wait for a load, so that replicas pause at different points.
+    pub fn miss_page_cache(&self, rng: SimRng) {
+        self.0.borrow_mut().page_cache = Some(rng);
+    }
+
     /// Returns empty storage with small blocks, whose background checkpoints wait for `perform_waiting_writes`.
     pub fn with_background_checkpoints(block_bytes_max: u32) -> Self {
         let background = Some(Background::Idle);
@@ -307,6 +315,10 @@ impl FaultyBlocks {
 impl BlockStorage for FaultyBlocks {
     fn block_bytes_max(&self) -> u32 {
         self.0.borrow().block_bytes_max.unwrap_or(u32::MAX)
+    }
+
+    fn prefetch(&self, _name: FileName, _range: Range<u64>, _priority: LoadPriority) -> bool {
+        self.0.borrow_mut().page_cache.as_mut().is_none_or(|rng| rng.percent(85))
     }
 
     fn page_file_bytes_min(&self) -> Option<usize> {

@@ -111,6 +111,9 @@ pub fn draw_setup(rng: &mut SimRng) -> StreamSetup {
 pub fn draw_files(rng: &mut SimRng) -> FaultyBlocks {
     let blocks = FaultyBlocks::with_background_checkpoints(BLOCK_BYTES[rng.below(BLOCK_BYTES.len())]);
     blocks.index_cache().set_limit([0, 0, 300][rng.below(3)]);
+    if rng.percent(50) {
+        blocks.miss_page_cache(SimRng::new(rng.bits()));
+    }
     blocks
 }
 

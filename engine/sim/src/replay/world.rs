@@ -378,9 +378,13 @@ impl World {
     /// Ends a replica's read and write errors, lets it apply the whole log, and compares it. It must not be leading.
     fn catch_up(&mut self, at: usize) -> Result<(), String> {
         self.replicas[at].blocks.clear_faults();
+        let mut verified_after = None;
         for _ in 0..POLLS_MAX {
             self.apply(at, usize::MAX)?;
-            if self.replicas[at].has_damage && !self.replicas[at].stream.needs_repair() {
+            // Damage to a removed record of the active block needs no repair, but every scan has it examined.
+            let repairs = Some(self.clients.outcome.repairs);
+            if self.replicas[at].has_damage && !self.replicas[at].stream.needs_repair() && verified_after != repairs {
+                verified_after = repairs;
                 let mut next = Some(0);
                 while let Some(from) = next {
                     next = self.replicas[at].stream.verify(from);

@@ -81,6 +81,11 @@ impl Letter {
         self.copy.is_none() && !store.contains(self.seq)
     }
 
+    /// Returns whether `push_to` would not wait for the disk. Otherwise the message is being loaded.
+    pub(super) fn is_loaded(&self, store: &mut Store<impl BlockStorage>) -> bool {
+        self.copy.is_some() || store.await_message_aside(self.seq).is_ok()
+    }
+
     /// Appends the letter to a batch, as the target will store it.
     pub(super) fn push_to(
         &self,

@@ -7,7 +7,7 @@ use super::wire::{self, Batch, Receipt, LOOPED, RECEIPT};
 use crate::api::{Effects, StreamContext};
 use crate::api::{Notification, NotificationKind};
 use crate::entry::{push_record, RecordKind};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, LoadPoll, Store};
 
 /// At either limit, the target's consumers deliver no new messages. Those already delivered can still join the queue.
 const BACKLOG_LETTERS: usize = 4096;
@@ -55,6 +55,7 @@ struct Attempts {
     unanswered: i64,
     /// Why the letters are stuck; empty if they are not.
     error: String,
+    load: LoadPoll,
 }
 
 /// Letters in ID order. Every batch starts at the first, so the target never sees a gap.
@@ -83,7 +84,7 @@ impl Queue {
     }
 
     pub(super) fn due_ns(&self) -> i64 {
-        self.attempts.due_ns
+        self.attempts.due_ns.max(self.attempts.load.due_ns())
     }
 
     pub(super) fn reset_attempts(&mut self) {
@@ -118,6 +119,11 @@ impl Queue {
         store: &mut Store<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
+        let is_loaded = self.letters.front().is_none_or(|letter| letter.is_loaded(store));
+        self.attempts.load.record(is_loaded, now_ns);
+        if !is_loaded {
+            return;
+        }
         if self.attempts.sent == 0 {
             self.attempts.first_ns = now_ns;
         }
@@ -125,6 +131,9 @@ impl Queue {
         self.attempts.due_ns = now_ns + RETRY_STEP_NS * self.attempts.sent.min(ATTEMPTS_BEFORE_REPORT);
         let mut batch = Batch::begin(&ctx.setup.name, epoch);
         for (at, letter) in self.letters.iter().enumerate() {
+            if at > 0 && !letter.is_loaded(store) {
+                break;
+            }
             match letter.push_to(&mut batch, &ctx.setup.name, store) {
                 Ok(()) if batch.len() < BATCH_BYTES => {}
                 Err(Unsendable::Unreadable(error)) if at == 0 => return self.report(target, &error, ctx.out),

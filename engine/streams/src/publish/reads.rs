@@ -8,6 +8,7 @@ use crate::api::StreamContext;
 use crate::encoding::headers::{without_status, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::{Format, Rule};
+use crate::retention::{await_displaced, may_displace_unloaded};
 use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Halt, LastMatch, Step, Store, Unfinished};
 
@@ -24,17 +25,18 @@ impl Publisher {
         store: &mut Store<impl BlockStorage>,
         ctx: &StreamContext<'_>,
     ) -> Result<(), Halt> {
-        if !ctx.config.allow_msg_counter && !ctx.config.allow_msg_schedules {
+        if !ctx.config.allow_msg_counter && !ctx.config.allow_msg_schedules && !may_displace_unloaded(store, ctx.config)
+        {
             return Ok(());
         }
         let stripped = without_status(inbound.headers).filter(|_| ctx.format.has(Rule::STRICT_HEADERS));
         let inbound = &InboundMessage { headers: stripped.as_deref().unwrap_or(inbound.headers), ..*inbound };
         self.with_transform(inbound, store.totals().last_seq, |publisher, message| {
-            if let Some(seq) = ctx.config.allow_msg_counter.then(|| store.last_for_entry(message.subject)).flatten() {
-                store.await_message(seq, step)?;
-            }
-            let mut messages = publisher.committed_by(message, ctx.format).chain([*message]);
-            messages.try_for_each(|message| pin_for(&message, store, ctx))
+            pin_for(message, step, store, ctx)?;
+            // A pause would start the whole batch again, and so might never reach its end.
+            publisher
+                .committed_by(message, ctx.format)
+                .try_for_each(|staged| pin_for(&staged, Step::UNLIMITED, store, ctx))
         })
     }
 
@@ -71,12 +73,15 @@ fn expected_filter<'a>(message: &InboundMessage<'a>, format: Format) -> Option<&
 
 fn pin_for(
     message: &InboundMessage<'_>,
+    step: Step,
     store: &mut Store<impl BlockStorage>,
     ctx: &StreamContext<'_>,
 ) -> Result<(), Halt> {
+    let bytes = store.message_size(message.subject.len(), message.headers.len(), message.payload.len());
+    await_displaced(store, (message.subject, bytes), step, ctx.config)?;
     if ctx.config.allow_msg_counter {
-        store.pin_last(message.subject)?;
+        store.pin_last(message.subject, step)?;
     }
-    let cancelled = ScheduleHeaders::parse(message.headers).scheduler.filter(|_| ctx.config.allow_msg_schedules);
-    Ok(cancelled.map_or(Ok(()), |subject| store.pin_last(subject))?)
+    let cancelled = ctx.config.allow_msg_schedules.then(|| ScheduleHeaders::parse(message.headers).scheduler).flatten();
+    cancelled.map_or(Ok(()), |subject| store.pin_last(subject, step))
 }

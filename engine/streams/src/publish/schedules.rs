@@ -15,7 +15,7 @@ use crate::entry::{InboundMessage, InboundMessages};
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::{find_zone, Firing, ScheduleHeaders, HEADER_PREFIX, PURGE};
-use crate::store::{BlockStorage, Store};
+use crate::store::{BlockStorage, Store, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Maximum number of schedules that fire in one entry.
@@ -98,17 +98,34 @@ pub(super) fn check_cancellation<'a>(
     }
 }
 
-/// Returns the records for the schedules that are due, up to the one that reaches `bytes_max`.
-pub(crate) fn due_records(contents: &mut Contents<impl BlockStorage>, now_ns: i64, bytes_max: usize) -> Vec<u8> {
+/// Returns the records for the schedules that are due, up to the one that reaches `bytes_max` or is being loaded. Fails
+/// if that is the first.
+pub(crate) fn due_records(
+    contents: &mut Contents<impl BlockStorage>,
+    now_ns: i64,
+    bytes_max: usize,
+) -> Result<Vec<u8>, Unfinished> {
     let (schedules, store) = contents.schedules_mut();
     let mut records = Vec::new();
     for (due_ns, firing) in schedules.due(now_ns).take(FIRINGS_MAX) {
+        if await_firing(firing, store).is_err() {
+            return if records.is_empty() { Err(Unfinished) } else { Ok(records) };
+        }
         // A schedule with an unreadable message stays due until that is repaired.
         if push_firing(&mut records, firing, due_ns, now_ns, store).is_some() && records.len() >= bytes_max {
             break;
         }
     }
-    records
+    Ok(records)
+}
+
+/// Fails while the definition of a schedule, or the message that it samples, is being loaded.
+fn await_firing(firing: Firing, store: &mut Store<impl BlockStorage>) -> Result<(), Unfinished> {
+    store.await_message_aside(firing.seq)?;
+    let definition = store.message(firing.seq).ok().flatten();
+    let source = definition.and_then(|message| ScheduleHeaders::parse(message.headers).source).map(<[u8]>::to_vec);
+    let sampled = source.and_then(|source| store.subject_by_name(&source).map(|source| source.last));
+    sampled.map_or(Ok(()), |seq| store.await_message_aside(seq))
 }
 
 fn push_firing(

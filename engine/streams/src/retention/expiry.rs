@@ -94,14 +94,19 @@ impl Expiry {
         (self.oldest, self.age_exempt_until, self.after_step) = ((0, 0), 0, AfterStep::default());
     }
 
-    pub(super) fn due_ns(&mut self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> Option<i64> {
-        // The stream is asked again when an unreadable message has been repaired or removed.
-        let by_age = self
-            .oldest(store, config, Step::UNLIMITED)
-            .unwrap_or_default()
-            .map(|(_, time_ns)| time_ns.saturating_add(config.max_age));
+    pub(super) fn due_ns(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        config: &StreamConfig,
+    ) -> Result<Option<i64>, Unfinished> {
+        let by_age = match store.run_aside(|store, step| self.oldest(store, config, step)) {
+            Ok(oldest) => oldest.map(|(_, time_ns)| time_ns.saturating_add(config.max_age)),
+            Err(Halt::Unfinished) => return Err(Unfinished),
+            // The stream is asked again when the message has been repaired or removed.
+            Err(Halt::Unreadable(_)) => None,
+        };
         let by_ttl = self.deadlines.earliest().map(|deadline| deadline.time_ns);
-        by_age.into_iter().chain(by_ttl).min()
+        Ok(by_age.into_iter().chain(by_ttl).min())
     }
 
     /// Returns the oldest message subject to `max_age`, and the time from which it ages.

@@ -7,7 +7,35 @@ use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
 use crate::formats::{Format, Rule};
-use crate::store::{BlockStorage, FirstBlock, Halt, Step, Unfinished, MESSAGE_WORK};
+use crate::store::{BlockStorage, FirstBlock, Halt, Step, Store, Unfinished, MESSAGE_WORK};
+
+/// Returns whether a publish may displace a message whose index is not in memory.
+#[inline]
+pub(crate) fn may_displace_unloaded(store: &Store<impl BlockStorage>, config: &StreamConfig) -> bool {
+    store.has_evicted_indexes() && (config.max_msgs_per_subject > 0 || config.max_msgs > 0 || config.max_bytes > 0)
+}
+
+/// Fails while the index of a message is being loaded that a new one with this subject and size would displace.
+/// [`Contents::enforce_limits`] itself cannot pause.
+#[inline]
+pub(crate) fn await_displaced(
+    store: &Store<impl BlockStorage>,
+    (subject, bytes): (&[u8], u64),
+    step: Step,
+    config: &StreamConfig,
+) -> Result<(), Unfinished> {
+    if !may_displace_unloaded(store, config) {
+        return Ok(());
+    }
+    let found = (config.max_msgs_per_subject > 0).then(|| store.subject_by_name(subject)).flatten();
+    if let Some(full) = found.filter(|found| found.count >= config.max_msgs_per_subject as u64) {
+        store.await_first_of(full.id, step)?;
+    }
+    let totals = store.totals();
+    let is_full = (1..=totals.messages as i64).contains(&config.max_msgs);
+    let excess = if config.max_bytes > 0 { (totals.bytes + bytes).saturating_sub(config.max_bytes as u64) } else { 0 };
+    store.await_oldest_indexes(if config.discard == Discard::Old { excess.max(is_full.into()) } else { 0 }, step)
+}
 
 impl<B: BlockStorage> Contents<B> {
     /// Removes the oldest messages until all limits hold, after a publish to `subject`.
@@ -119,6 +147,7 @@ impl<B: BlockStorage> Contents<B> {
         let (id, excess) = (found.id, found.count.saturating_sub(count));
         for _ in 0..excess {
             self.store.check_step(step)?;
+            self.store.await_first_of(id, step)?;
             if !self.store.first_of(id).is_some_and(|first| self.remove_for(first, Cause::Replaced, ctx)) {
                 break;
             }
@@ -155,9 +184,9 @@ impl<B: BlockStorage> Contents<B> {
         Ok(())
     }
 
-    /// Returns when the next message expires.
-    pub(crate) fn expiry_due_ns(&mut self, config: &StreamConfig) -> Option<i64> {
-        self.expiry.due_ns(&mut self.store, config).filter(|_| !self.is_expiry_suspended(config))
+    /// Returns when the next message expires. Fails while the oldest one is being loaded.
+    pub(crate) fn expiry_due_ns(&mut self, config: &StreamConfig) -> Result<Option<i64>, Unfinished> {
+        Ok(self.expiry.due_ns(&mut self.store, config)?.filter(|_| !self.is_expiry_suspended(config)))
     }
 
     fn is_expiry_suspended(&self, config: &StreamConfig) -> bool {

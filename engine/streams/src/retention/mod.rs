@@ -18,6 +18,7 @@ use crate::entry::InboundMessage;
 use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Halt, Step, StorageError, Store, SubjectId, MESSAGE_WORK, STEP_WORK};
 use expiry::Expiry;
+pub(crate) use limits::{await_displaced, may_displace_unloaded};
 use policy::Holds;
 pub(crate) use policy::Needed;
 use removals::Removal;

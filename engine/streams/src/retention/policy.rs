@@ -205,8 +205,10 @@ impl<B: BlockStorage> Contents<B> {
             self.store.add_work(CHECK_WORK);
             match release {
                 Release::Consumed(seqs) => {
-                    let Some(seq) = seqs.next() else { return Ok(()) };
+                    let Some(&seq) = seqs.peek() else { return Ok(()) };
+                    self.store.await_index_of(seq, step)?;
                     self.release(seq, ReleaseCause::Consumed, ctx);
+                    seqs.next();
                 }
                 Release::Listed(seqs) => {
                     let Some(&seq) = seqs.as_slice().first() else { return Ok(()) };
@@ -293,8 +295,13 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     fn release_all(&mut self, first: RemovedSeqs, mut released: Vec<u64>, ctx: &mut StreamContext<'_>) {
-        if !first.is_empty() || released.len() > RELEASED_AT_ONCE_MAX {
-            return self.removals.push_back(Removal::Released(Release::Consumed(Box::new(first.chain(released)))));
+        if !first.is_empty()
+            || released.len() > RELEASED_AT_ONCE_MAX
+            || released.iter().any(|&seq| self.store.is_index_evicted(seq))
+        {
+            return self
+                .removals
+                .push_back(Removal::Released(Release::Consumed(Box::new(first.chain(released).peekable()))));
         }
         released.drain(..).for_each(|seq| self.release(seq, ReleaseCause::Consumed, ctx));
         self.released = released;

@@ -3,7 +3,7 @@
 //! A command or a rollup only queues one. Nothing else is applied until the queue is empty, so the result is the same
 //! wherever a replica pauses.
 
-use std::iter::Chain;
+use std::iter::{Chain, Peekable};
 use std::ops::Range;
 
 use super::{Cause, Contents, DELETED, NO_ADVISORY};
@@ -34,7 +34,7 @@ pub(super) enum Removal {
 /// The messages that are still to be checked for removal.
 #[derive(Debug)]
 pub(super) enum Release {
-    Consumed(Box<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>),
+    Consumed(Box<Peekable<Chain<RemovedSeqs, std::vec::IntoIter<u64>>>>),
     /// The deliveries that a consumer had not acknowledged, which its filter may no longer match.
     Listed(std::vec::IntoIter<u64>),
     /// The subjects from `next_id` on may extend `seqs`, the range in which a match may have lost its last consumer.

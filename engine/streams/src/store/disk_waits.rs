@@ -4,8 +4,32 @@
 
 use super::files::{BlockStorage, FileName, LoadPriority};
 use super::segment::Segment;
-use super::work::{Step, Unfinished};
+use super::work::{Step, Unfinished, STEP_WORK};
 use super::{compression, index_file, Store};
+
+const POLL_NS_MIN: i64 = 200_000;
+const POLL_NS_MAX: i64 = 50_000_000;
+
+/// When a timer that waits for a load runs again. The pause grows, because thousands of streams may be waiting.
+#[derive(Debug, Default)]
+pub(crate) struct LoadPoll {
+    since_ns: Option<i64>,
+    due_ns: i64,
+}
+
+impl LoadPoll {
+    /// Notes whether the timer has found its data.
+    pub(crate) fn record(&mut self, is_loaded: bool, now_ns: i64) {
+        let since_ns = self.since_ns.unwrap_or(now_ns);
+        let due_ns = now_ns + ((now_ns - since_ns) / 4).clamp(POLL_NS_MIN, POLL_NS_MAX);
+        *self = if is_loaded { Self::default() } else { Self { since_ns: Some(since_ns), due_ns } };
+    }
+
+    /// Returns a time in the past unless the timer waits.
+    pub(crate) fn due_ns(&self) -> i64 {
+        self.due_ns
+    }
+}
 
 impl<B: BlockStorage> Store<B> {
     /// Returns whether the last step has ended for a load. The next one then need not follow at once.
@@ -16,6 +40,44 @@ impl<B: BlockStorage> Store<B> {
     /// Call before the next step.
     pub(crate) fn end_disk_wait(&self) {
         self.awaits_disk.set(false);
+    }
+
+    /// Runs one step of a job that no entry or read waits for, and whose loads `awaits_disk` therefore ignores.
+    #[inline]
+    pub(crate) fn run_aside<T>(&mut self, job: impl FnOnce(&mut Self, Step) -> T) -> T {
+        let (step, awaited_disk) = (self.begin_step(STEP_WORK), self.awaits_disk());
+        let result = job(self, step);
+        self.awaits_disk.set(awaited_disk);
+        result
+    }
+
+    /// Like `await_message`, for a timer.
+    pub(crate) fn await_message_aside(&mut self, seq: u64) -> Result<(), Unfinished> {
+        self.run_aside(|store, step| store.await_message(seq, step))
+    }
+
+    /// Returns whether any index may have to be read from a file.
+    #[inline]
+    pub(crate) fn has_evicted_indexes(&self) -> bool {
+        self.loading.has_evicted.get()
+    }
+
+    /// Returns whether the index that has a message would have to be read from its file.
+    #[inline]
+    pub(crate) fn is_index_evicted(&self, seq: u64) -> bool {
+        self.has_evicted_indexes() && self.locate_live(seq).is_some_and(|(at, _)| self.segments[at].is_evicted())
+    }
+
+    /// Fails while the indexes of the oldest `bytes` of messages are being loaded, up to two of them.
+    pub(crate) fn await_oldest_indexes(&self, mut bytes: u64, step: Step) -> Result<(), Unfinished> {
+        for segment in self.segments.iter().take(2) {
+            if bytes == 0 {
+                break;
+            }
+            self.await_index(segment, step)?;
+            bytes = bytes.saturating_sub(segment.live_bytes);
+        }
+        Ok(())
     }
 
     pub(super) fn pause_unless(&self, is_loaded: bool) -> Result<(), Unfinished> {
@@ -36,7 +98,7 @@ impl<B: BlockStorage> Store<B> {
     /// Fails while the index that has a message is being loaded.
     #[inline]
     pub(crate) fn await_index_of(&self, seq: u64, step: Step) -> Result<(), Unfinished> {
-        let located = (self.loading.has_evicted.get() && step != Step::UNLIMITED).then(|| self.locate_live(seq));
+        let located = (self.has_evicted_indexes() && step != Step::UNLIMITED).then(|| self.locate_live(seq));
         located.flatten().map_or(Ok(()), |(at, _)| self.await_index(&self.segments[at], step))
     }
 

@@ -8,7 +8,7 @@ use super::lookup::first_live;
 use super::search::Searched;
 use super::segment::Segment;
 use super::subject_names::SubjectId;
-use super::work::{Step, SLOTS_PER_UNIT};
+use super::work::{Step, Unfinished, SLOTS_PER_UNIT};
 use super::Store;
 
 /// Comparing slots with a single ID is this much faster than with a set.
@@ -28,6 +28,23 @@ impl<B: BlockStorage> Store<B> {
             entry.first.set(first);
         }
         Some(first)
+    }
+
+    /// Fails while an index is being loaded that it takes to find and remove the oldest message of a subject.
+    #[inline]
+    pub(crate) fn await_first_of(&self, id: SubjectId, step: Step) -> Result<(), Unfinished> {
+        let may_wait = self.has_evicted_indexes() && step != Step::UNLIMITED;
+        let Some(entry) = self.subjects.entry(id).filter(|entry| may_wait && entry.count > 0) else { return Ok(()) };
+        if self.contains(entry.first.get()) {
+            return self.await_index_of(entry.first.get(), step);
+        }
+        // The search keeps no progress, so only a load may end it early.
+        match self.search_after(id, entry.first.get(), self.begin_step(u64::MAX / 2)) {
+            Searched::Match(first) if self.loaded_subject_of(first) == Some(id) => entry.first.set(first),
+            Searched::Match(_) | Searched::TO_END => {}
+            Searched::Until(_) => return Err(Unfinished),
+        }
+        Ok(())
     }
 
     /// Searches for the first message of a subject at or after `seq`.

@@ -8,7 +8,7 @@ use super::files::BlockStorage;
 use super::long_lookups::LastMatch;
 use super::segment::Segment;
 use super::subjects::Subject;
-use super::work::{Step, Unfinished};
+use super::work::{Halt, Step, Unfinished};
 use super::{Store, Totals, Unreadable};
 
 /// The newest message that matched each of some filter subjects when the store had these totals.
@@ -58,8 +58,9 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Pins the messages that [`Store::pinned_seq_at`] reads.
-    pub(crate) fn pin_seq_at(&mut self, time_ns: i64) -> Result<(), Unreadable> {
-        let pin = |store: &mut Self, seq| store.pin(seq).map(|()| store.pinned(seq).map(|message| message.time_ns));
+    pub(crate) fn pin_seq_at(&mut self, time_ns: i64, step: Step) -> Result<(), Halt> {
+        let pin =
+            |store: &mut Self, seq| store.pin(seq, step).map(|()| store.pinned(seq).map(|message| message.time_ns));
         self.search_time(time_ns, &mut (self.totals.first_seq..self.totals.last_seq + 1), pin).map(drop)
     }
 

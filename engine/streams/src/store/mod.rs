@@ -66,6 +66,7 @@ pub use checkpoint::{check_versions, OpenResult};
 pub use checkpoint_writes::CheckpointWrites;
 pub use count::Tally;
 pub(crate) use damage::UNKNOWN_SUBJECT;
+pub(crate) use disk_waits::LoadPoll;
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, LoadPriority, MemoryBlocks, StorageError, Unreadable};
 pub use filter::Filter;

@@ -4,6 +4,7 @@ use super::files::{BlockStorage, FileName, StorageError, Unreadable};
 use super::record::{self, Message};
 use super::segment::Segment;
 use super::tail::Tail;
+use super::work::{Halt, Step};
 use super::{index_file, Store, Subject};
 
 /// Loading an index takes about as long as reading this many of its entries one by one.
@@ -120,10 +121,11 @@ impl<B: BlockStorage> Store<B> {
     /// Reads a message that the next step of an entry needs, and keeps it for [`Store::pinned`].
     ///
     /// Every replica must apply an entry alike, so a step is not begun until what it reads is in memory.
-    pub(crate) fn pin(&mut self, seq: u64) -> Result<(), Unreadable> {
+    pub(crate) fn pin(&mut self, seq: u64, step: Step) -> Result<(), Halt> {
         if self.damage.is_given_up(seq) || self.pins.contains_key(&seq) {
             return Ok(());
         }
+        self.await_message(seq, step)?;
         if let Some(record) = self.message(seq)?.map(record::encode) {
             self.pins.insert(seq, record);
         }
@@ -146,14 +148,14 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Pins the last message of a subject, if it has any.
-    pub(crate) fn pin_last(&mut self, subject: &[u8]) -> Result<(), Unreadable> {
-        self.last_for_entry(subject).map_or(Ok(()), |seq| self.pin(seq))
+    pub(crate) fn pin_last(&mut self, subject: &[u8], step: Step) -> Result<(), Halt> {
+        self.last_for_entry(subject).map_or(Ok(()), |seq| self.pin(seq, step))
     }
 
     /// Returns a message that was pinned or has just been stored. `None` means that it does not exist or is lost.
     pub(crate) fn pinned(&mut self, seq: u64) -> Option<Message<'_>> {
         (self.contains(seq) && !self.damage.is_given_up(seq)).then_some(())?;
-        if self.pin(seq).is_err() {
+        if self.pin(seq, Step::UNLIMITED).is_err() {
             self.has_missed_read = true;
         }
         record::read(self.pins.get(&seq)?)

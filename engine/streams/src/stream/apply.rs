@@ -16,6 +16,7 @@ use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
 use crate::formats::{Format, Rule};
 use crate::publish::send_rejection;
+use crate::retention::{await_displaced, may_displace_unloaded};
 use crate::sourcing::SourcedMessage;
 use crate::store::{BlockStorage, Halt, LastMatch, Step, MESSAGE_WORK};
 
@@ -162,7 +163,10 @@ impl<B: BlockStorage> Stream<B> {
     ) -> Result<(), Halt> {
         let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
         let ctx = &mut env.context(out);
-        contents.store_mut().unpin();
+        // A command that has paused keeps what it has read so far.
+        if cursor.command.is_none() {
+            contents.store_mut().unpin();
+        }
         if !matches!(kind, RecordKind::Time | RecordKind::Command) {
             contents.forget_checked();
         }
@@ -184,14 +188,17 @@ impl<B: BlockStorage> Stream<B> {
             RecordKind::ConsumerProgress => contents.consumers_mut().apply_progress(Reader(body), ctx),
             RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
             RecordKind::Sourced => {
-                if let Some(subject) = ctx.config.allow_msg_counter.then(|| SourcedMessage::subject_in(body)).flatten()
-                {
-                    contents.store_mut().pin_last(subject)?;
+                let may_read = ctx.config.allow_msg_counter || may_displace_unloaded(contents.store(), ctx.config);
+                if let Some(subject) = may_read.then(|| SourcedMessage::subject_in(body)).flatten() {
+                    await_displaced(contents.store(), (subject, body.len() as u64), step, ctx.config)?;
+                    if ctx.config.allow_msg_counter {
+                        contents.store_mut().pin_last(subject, step)?;
+                    }
                 }
                 sourcing.apply(Reader(body), ingest, contents, ctx)
             }
             RecordKind::DeadLetter => {
-                given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq))?;
+                given_up_seq(body).map_or(Ok(()), |seq| contents.store_mut().pin(seq, step))?;
                 self.dead_letters.apply(Reader(body), ingest, contents, ctx)
             }
             RecordKind::Command => match Loss::read(Reader(body)) {
@@ -205,7 +212,10 @@ impl<B: BlockStorage> Stream<B> {
                         if let CommandV1::EndBatch(batch) = command {
                             batch.remove_ranges((&mut cursor.removed_ranges, step), contents, ctx)?;
                         }
-                        consumer_commands::pin_reads(command, contents)?;
+                        if let CommandV1::DeleteMessage(deletion) = command {
+                            deletion.await_reads(step, contents.store_mut())?;
+                        }
+                        consumer_commands::pin_reads(command, step, contents)?;
                     }
                     if let Some(record) = cursor.command.take() {
                         self.apply_command(*record, out);

@@ -7,11 +7,15 @@ use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, DeliverPolicy, 
 use crate::encoding::times::{format_time, parse_time};
 use crate::formats::Rule;
 use crate::retention::{Contents, Needed};
-use crate::store::{BlockStorage, Step, Unfinished, Unreadable};
+use crate::store::{BlockStorage, Halt, Step, Unfinished};
 use natsfleet_core::protocol::error_codes::ErrorCode;
 
 /// Pins the messages that a command reads to find where a consumer starts.
-pub(super) fn pin_reads(command: &CommandV1, contents: &mut Contents<impl BlockStorage>) -> Result<(), Unreadable> {
+pub(super) fn pin_reads(
+    command: &CommandV1,
+    step: Step,
+    contents: &mut Contents<impl BlockStorage>,
+) -> Result<(), Halt> {
     let start_ns = |config: &ConsumerConfig| {
         let is_by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
         is_by_time.then(|| parse_time(&config.opt_start_time).unwrap_or(i64::MIN))
@@ -24,7 +28,7 @@ pub(super) fn pin_reads(command: &CommandV1, contents: &mut Contents<impl BlockS
         }
         _ => None,
     };
-    time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns))
+    time_ns.map_or(Ok(()), |time_ns| contents.store_mut().pin_seq_at(time_ns, step))
 }
 
 /// Does one step of the search for the messages with which a command's new consumer starts.

@@ -6,7 +6,7 @@ use super::Stream;
 use crate::api::Effects;
 use crate::entry::InboundMessage;
 use crate::query::Freshness;
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, Unfinished};
 
 /// The kind of an inbound message, stored in the low four bits of its tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,7 +184,9 @@ impl<B: BlockStorage> Stream<B> {
         if !self.runs_timers() {
             return;
         }
-        if self.expiry_due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
+        let expiry = self.expiry_due_ns();
+        self.leader.expiry_load.record(expiry.is_ok(), now_ns);
+        if expiry.ok().flatten().is_some_and(|due_ns| due_ns <= now_ns) {
             self.leader.propose_time(now_ns, out);
         }
         self.late_ttls.tick(now_ns, &mut self.contents, out);
@@ -203,7 +205,8 @@ impl<B: BlockStorage> Stream<B> {
         if !self.runs_timers() {
             return retry;
         }
-        let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
+        let expiry = self.expiry_due_ns().unwrap_or(Some(self.leader.expiry_load.due_ns()));
+        let expiry = expiry.into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
         let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns()).min(self.late_ttls.due_ns());
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }
@@ -217,14 +220,14 @@ impl<B: BlockStorage> Stream<B> {
         self.contents.consumers().check_invariants(self.contents.store(), self.env.is_leader())
     }
 
-    /// Returns when the next expiry needs a time record.
-    fn expiry_due_ns(&mut self) -> Option<i64> {
+    /// Returns when the next expiry needs a time record. Fails while the oldest message is being loaded.
+    fn expiry_due_ns(&mut self) -> Result<Option<i64>, Unfinished> {
         if self.is_busy() {
-            return None;
+            return Ok(None);
         }
         let config = self.env.config();
         let others = [self.publisher.due_ns(), self.ingest.expiry_due_ns(config.duplicate_window)];
-        let expiry_ns = self.contents.expiry_due_ns(config).into_iter().chain(others.into_iter().flatten()).min()?;
-        Some(self.leader.time_record_due_ns(expiry_ns))
+        let expiry_ns = self.contents.expiry_due_ns(config)?.into_iter().chain(others.into_iter().flatten()).min();
+        Ok(expiry_ns.map(|expiry_ns| self.leader.time_record_due_ns(expiry_ns)))
     }
 }

@@ -9,7 +9,7 @@ use super::command_records::{CommandRecord, CommandV1, EndBatch, NO_PROCESS};
 use crate::api::{Effects, StreamConfig};
 use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
 use crate::retention::{Contents, Loading};
-use crate::store::BlockStorage;
+use crate::store::{BlockStorage, ReadWindow};
 
 /// The messages that are read in one step of the search.
 const STEP_BYTES: u64 = 256 << 10;
@@ -32,6 +32,7 @@ struct Search {
 #[derive(Debug, Default)]
 pub(super) struct LateTtls {
     search: Option<Search>,
+    window: ReadWindow,
     /// The time and sequence of each removal. It stays until the message is gone, because a proposal may be lost.
     removals: BTreeSet<(i64, u64)>,
 }
@@ -82,6 +83,9 @@ impl LateTtls {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let seq = contents.store().next_from(next).filter(|&seq| seq <= last)?;
+            if !contents.store_mut().prefetch(seq, &mut self.window) {
+                return Some(seq);
+            }
             bytes += contents.store().size_of(seq).unwrap_or(STEP_BYTES);
             // An unreadable message is read again after its repair.
             let Ok(message) = contents.store_mut().message(seq) else { return Some(seq) };

@@ -2,6 +2,7 @@
 
 use crate::api::Effects;
 use crate::entry::{push_record, RecordKind};
+use crate::store::LoadPoll;
 
 /// Delay between retries of failed block writes.
 const RETRY_NS: i64 = 500_000_000;
@@ -31,6 +32,9 @@ pub(super) struct LeaderSchedule {
     last_retry_ns: i64,
     /// When the scheduled messages that are not applied yet were proposed.
     firing_since_ns: Option<i64>,
+    /// The waits for the oldest message, whose time decides the next expiry, and for the message of a schedule.
+    pub(super) expiry_load: LoadPoll,
+    pub(super) firing_load: LoadPoll,
 }
 
 impl LeaderSchedule {
@@ -73,12 +77,16 @@ impl LeaderSchedule {
 
     /// Returns when to propose the message of a schedule that is due at `due_ns`.
     pub(super) fn firing_due_ns(&self, due_ns: i64) -> i64 {
-        due_ns.max(self.firing_since_ns.map_or(0, |since_ns| since_ns + FIRING_RETRY_NS))
+        due_ns.max(self.firing_since_ns.map_or(0, |since_ns| since_ns + FIRING_RETRY_NS)).max(self.firing_load.due_ns())
     }
 
     /// Returns whether the previous attempt is still outstanding.
-    pub(super) fn begin_firing(&mut self, now_ns: i64) -> bool {
-        self.firing_since_ns.replace(now_ns).is_some()
+    pub(super) fn is_firing(&self) -> bool {
+        self.firing_since_ns.is_some()
+    }
+
+    pub(super) fn begin_firing(&mut self, now_ns: i64) {
+        self.firing_since_ns = Some(now_ns);
     }
 
     pub(super) fn end_firing(&mut self) {

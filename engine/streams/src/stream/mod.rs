@@ -70,7 +70,7 @@ use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
-use crate::store::{BlockStorage, RangeScan, SeqSet, Step, StorageError, Store, STEP_WORK};
+use crate::store::{BlockStorage, RangeScan, SeqSet, Step, StorageError, Store};
 use environment::Environment;
 use leader::LeaderSchedule;
 use log_progress::LogProgress;
@@ -189,14 +189,8 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Like `verify`, but ends the range where it would wait for the disk. That may be at `from`.
     pub fn verify_loaded(&mut self, from: u64) -> Option<u64> {
-        let (store, mut scan) = (self.store_mut(), RangeScan::new(from));
-        let (step, awaited_disk) = (store.begin_step(STEP_WORK), store.awaits_disk());
-        let next = store.scan(&mut scan, step, |_| {}).unwrap_or(Some(scan.next));
-        if !awaited_disk {
-            // No entry or read waits for this load.
-            store.end_disk_wait();
-        }
-        next
+        let mut scan = RangeScan::new(from);
+        self.store_mut().run_aside(|store, step| store.scan(&mut scan, step, |_| {})).unwrap_or(Some(scan.next))
     }
 
     /// Returns the storage error for which publishes must currently be rejected, if any.

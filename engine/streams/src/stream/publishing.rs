@@ -37,9 +37,12 @@ impl<B: BlockStorage> Stream<B> {
     /// Call with each [`Stream::tick`]. Schedules whose records are dropped are returned again later.
     pub fn due_schedules(&mut self, now_ns: i64) -> Option<DueSchedules> {
         self.schedules_due_ns().filter(|&due_ns| due_ns <= now_ns)?;
-        let is_retry = self.leader.begin_firing(now_ns);
+        let is_retry = self.leader.is_firing();
         // A retry carries one message, which may fit a quota that the whole set exceeded.
         let records = due_records(&mut self.contents, now_ns, if is_retry { 1 } else { FIRING_BYTES_MAX });
+        self.leader.firing_load.record(records.is_ok(), now_ns);
+        let records = records.ok()?;
+        self.leader.begin_firing(now_ns);
         (!records.is_empty()).then_some(DueSchedules { records, is_retry })
     }
 

@@ -72,17 +72,14 @@ struct Leader {
 }
 
 impl Leader {
-    /// Message N was published at second N.
-    fn new(compression: &str, is_cold: bool) -> Self {
-        let open = |disk| Stream::open(setup(), config(json!({"compression": compression})), disk).unwrap().0;
-        let (mut stream, mut out) = (open(ColdDisk::default()), Effects::default());
-        for number in 1..=MESSAGES {
-            let (mut entry, mut run, subject) =
-                (EntryBuilder::new(number * SECOND), Vec::new(), format!("a.{}.x", number % 7));
-            InboundMessage { subject: subject.as_bytes(), ..InboundMessage::default() }.write(&mut run);
-            entry.push_publishes(&run);
-            stream.apply(number as u64, &entry.into_bytes(), &mut out);
-        }
+    /// Opens a stream again after `prepare` has filled it.
+    fn new(settings: &Value, prepare: impl Fn(&mut Self), is_cold: bool) -> Self {
+        let open = |disk| Stream::open(setup(), config(settings.clone()), disk).unwrap().0;
+        let mut leader = Self { stream: open(ColdDisk::default()), cache: Rc::default(), out: Effects::default() };
+        leader.stream.set_leader(true, SECOND, &mut leader.out);
+        prepare(&mut leader);
+        let Self { mut stream, .. } = leader;
+        let mut out = Effects::default();
         stream.checkpoint().unwrap();
         stream.rewrite_all();
         let disk = stream.into_blocks();
@@ -91,6 +88,57 @@ impl Leader {
         stream.set_leader(true, MESSAGES * SECOND, &mut out);
         cache.cold.replace(files.into_iter().map(|(name, _)| name).filter(|_| is_cold).collect());
         Self { stream, cache, out }
+    }
+
+    /// Message N is published at second N.
+    fn fill(&mut self) {
+        (1..=MESSAGES).for_each(|number| self.publish_at(number * SECOND, &format!("a.{}.x", number % 7), ""));
+    }
+
+    fn publish_at(&mut self, time_ns: i64, subject: &str, header: &str) {
+        let headers = if header.is_empty() { String::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n") };
+        let (mut entry, mut run) = (EntryBuilder::new(time_ns), Vec::new());
+        InboundMessage { subject: subject.as_bytes(), headers: headers.as_bytes(), ..InboundMessage::default() }
+            .write(&mut run);
+        entry.push_publishes(&run);
+        self.commit(entry);
+    }
+
+    fn command(&mut self, command: &Value) {
+        self.stream.submit_command(
+            serde_json::from_value(command.clone()).unwrap(),
+            1,
+            MESSAGES * SECOND,
+            &mut self.out,
+        );
+        self.commit_proposals(MESSAGES * SECOND);
+    }
+
+    fn commit_proposals(&mut self, time_ns: i64) {
+        let mut entry = EntryBuilder::new(time_ns);
+        entry.push_records(&std::mem::take(&mut self.out.propose));
+        self.commit(entry);
+    }
+
+    fn commit(&mut self, entry: EntryBuilder) {
+        let (step, index) = (self.stream.store().begin_step(STEP_WORK), self.stream.applied() + 1);
+        self.stream.apply_within(step, index, &entry.into_bytes().into(), &mut self.out);
+        self.settle();
+    }
+
+    /// Runs the timers and deliveries that are due in the second after `now_ns`.
+    fn run_timers(&mut self, mut now_ns: i64) {
+        let end_ns = now_ns + SECOND;
+        while let Some(due_ns) = self.stream.next_due_ns().filter(|&due_ns| due_ns < end_ns) {
+            now_ns = now_ns.max(due_ns);
+            self.stream.tick(now_ns, &mut self.out);
+            self.out.propose.extend(self.stream.due_schedules(now_ns).into_iter().flat_map(|due| due.records));
+            self.stream.deliver(now_ns, &mut self.out);
+            if !self.out.propose.is_empty() {
+                self.commit_proposals(now_ns);
+            }
+            self.cache.finish_loads();
+        }
     }
 
     fn settle(&mut self) {
@@ -103,8 +151,13 @@ impl Leader {
 
 fn check<T: PartialEq>(description: &str, operation: impl Fn(&mut Leader) -> T) {
     println!("{description}");
+    check_with(json!({}), Leader::fill, operation);
+}
+
+fn check_with<T: PartialEq>(mut settings: Value, prepare: impl Fn(&mut Leader), operation: impl Fn(&mut Leader) -> T) {
     for compression in ["none", "s2"] {
-        let (mut warm, mut cold) = (Leader::new(compression, false), Leader::new(compression, true));
+        settings["compression"] = compression.into();
+        let (mut warm, mut cold) = (Leader::new(&settings, &prepare, false), Leader::new(&settings, &prepare, true));
         assert!(operation(&mut warm) == operation(&mut cold) && cold.cache.loads.get() > 0);
     }
 }
@@ -157,21 +210,92 @@ fn queries() {
 fn removals() {
     let updates = [json!({"max_age": 1000 * SECOND}), json!({"max_msgs": 1000}), json!({"max_msgs_per_subject": 9})];
     let purges = [json!({"purge": {"seq": 2000}}), json!({"purge": {"filter": "a.3.*"}})];
-    for command in updates.map(|change| json!({"update": {"config": config(change)}})).into_iter().chain(purges) {
+    let deletion = json!({"delete_message": {"seq": 700, "no_erase": true}});
+    for command in
+        updates.map(|change| json!({"update": {"config": config(change)}})).into_iter().chain(purges).chain([deletion])
+    {
         check(&command.to_string(), |leader| {
-            let (Leader { stream, out, .. }, mut entry) = (&mut *leader, EntryBuilder::new(MESSAGES * SECOND));
-            stream.submit_command(serde_json::from_value(command.clone()).unwrap(), 1, 0, out);
-            entry.push_records(&std::mem::take(&mut out.propose));
-            stream.apply_within(
-                stream.store().begin_step(STEP_WORK),
-                stream.applied() + 1,
-                &entry.into_bytes().into(),
-                out,
-            );
-            leader.settle();
+            leader.command(&command);
+            assert!(leader.stream.messages() < MESSAGES as u64);
             leader.stream.replicated_state()
         });
     }
+}
+
+#[test]
+fn publishes_that_displace_messages() {
+    let cases = [
+        (json!({"max_msgs_per_subject": 400}), ""),
+        (json!({"max_msgs": 2000}), ""),
+        (json!({"max_bytes": 70_000}), ""),
+        (json!({"allow_rollup_hdrs": true}), "Nats-Rollup: sub"),
+    ];
+    for (settings, header) in cases {
+        println!("{settings}");
+        check_with(settings, Leader::fill, |leader| {
+            (0..900).for_each(|number| leader.publish_at(MESSAGES * SECOND, &format!("a.{}.x", number % 3), header));
+            leader.stream.replicated_state()
+        });
+    }
+}
+
+#[test]
+fn acks_of_a_work_queue() {
+    for ack_policy in ["explicit", "all"] {
+        let prepare = |leader: &mut Leader| {
+            leader.fill();
+            let config =
+                json!({"ack_policy": ack_policy, "ack_wait": 3600 * SECOND, "max_waiting": 1, "max_deliver": -1});
+            leader.command(&json!({"create_consumer": {"name": "C", "config": config}}));
+            let (subject, payload) = (b"$JS.API.CONSUMER.MSG.NEXT.S.C", b"2000");
+            let pull = InboundMessage { subject, reply: b"r", payload, ..InboundMessage::default() };
+            leader.stream.handle_inbound(InboundKind::Pull, pull, MESSAGES * SECOND, &mut leader.out);
+            leader.run_timers(MESSAGES * SECOND);
+        };
+        check_with(json!({"retention": "workqueue"}), prepare, |leader| {
+            for seq in [100, 1500] {
+                let subject = format!("$JS.ACK.S.C.1.{seq}.{seq}.0.0");
+                let ack = InboundMessage { subject: subject.as_bytes(), ..InboundMessage::default() };
+                leader.stream.handle_inbound(InboundKind::Ack, ack, MESSAGES * SECOND, &mut leader.out);
+                leader.commit_proposals(MESSAGES * SECOND);
+                assert!(!leader.stream.store().contains(seq));
+            }
+            leader.stream.replicated_state()
+        });
+    }
+}
+
+#[test]
+fn consumer_that_starts_at_a_time() {
+    check("start time", |leader| {
+        let config = json!({"deliver_policy": "by_start_time", "opt_start_time": "1970-01-01T00:20:00Z"});
+        leader.command(&json!({"create_consumer": {"name": "C", "config": config}}));
+        assert!(leader.out.responses[0].1.is_ok());
+        leader.stream.replicated_state()
+    });
+}
+
+#[test]
+fn expiry_timer() {
+    check_with(json!({"max_age": 5000 * SECOND}), Leader::fill, |leader| {
+        leader.run_timers(MESSAGES * SECOND);
+        assert_eq!(leader.stream.next_due_ns(), Some(5001 * SECOND));
+    });
+}
+
+#[test]
+fn schedules() {
+    let prepare = |leader: &mut Leader| {
+        let header = "Nats-Schedule: @at 1970-01-01T02:00:00Z\r\nNats-Schedule-Target: a.target\r\nNats-Schedule-Source: a.source";
+        (0..200).for_each(|number| leader.publish_at(SECOND, &format!("a.timer.{number}"), header));
+        leader.fill();
+        leader.publish_at(MESSAGES * SECOND, "a.source", "");
+        (0..1000).for_each(|_| leader.publish_at(MESSAGES * SECOND, "a.other", ""));
+    };
+    check_with(json!({"allow_msg_schedules": true, "allow_rollup_hdrs": true}), prepare, |leader| {
+        leader.run_timers(7200 * SECOND);
+        assert_eq!(leader.stream.store().subject_by_name(b"a.target").unwrap().count, 200);
+    });
 }
 
 #[test]
@@ -199,12 +323,8 @@ fn backups_and_snapshots() {
 #[test]
 fn scrubbing() {
     check("digest", |leader| {
-        let (Leader { stream, out, .. }, mut entry) = (&mut *leader, EntryBuilder::new(MESSAGES * SECOND));
-        stream.request_digest(0, out);
-        entry.push_records(&std::mem::take(&mut out.propose));
-        let (step, index) = (stream.store().begin_step(STEP_WORK), stream.applied() + 1);
-        stream.apply_within(step, index, &entry.into_bytes().into(), out);
-        leader.settle();
+        leader.stream.request_digest(0, &mut leader.out);
+        leader.commit_proposals(MESSAGES * SECOND);
         leader.stream.digest().unwrap()
     });
     check("verification", |Leader { stream, cache, .. }| {
