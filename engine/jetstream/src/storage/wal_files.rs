@@ -7,6 +7,7 @@
 //! With `writes_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
 //! on this thread or on the WAL thread.
 
+mod creation;
 mod damage;
 mod offload;
 mod output;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::Poll;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use natsfleet_streams::formats::PayloadFileName;
 use natsfleet_streams::wal::{FileError, Part, PayloadFile, ReadJob, SegmentChange, WalExtent, WalFiles};
 
+use self::creation::Creation;
 use self::damage::Watch;
 use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
@@ -37,10 +39,10 @@ use self::removals::Removals;
 use self::thread::WalThreads;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::failures::{remove_if_present, Failures};
-use super::file_system::{create_directory, has_holes, overwrite_in_place, FILE_MODE};
+use super::file_system::{create_directory, overwrite_in_place};
 use super::latency::LatencyReport;
 use super::manifest::SharedManifest;
-use super::reserve::{allocate, DiskSize, Reserve};
+use super::reserve::{DiskSize, Reserve};
 use super::task_pool::TaskPool;
 use natsfleet_driver::sys::lock;
 
@@ -85,6 +87,7 @@ pub struct WalDir {
     /// The directory was deleted or replaced and cannot be restored, and that has been noted.
     is_restore_failing: bool,
     payloads: Payloads,
+    creation: Creation,
     removals: Removals,
     /// Reads segments back: to find damage, for followers and to move entries.
     reader: TaskPool,
@@ -156,6 +159,7 @@ impl WalDir {
             has_unsynced_spare: false,
             is_restore_failing: false,
             payloads: Payloads::default(),
+            creation: Creation::default(),
             removals: Removals::default(),
             reader: TaskPool::new("nf-wal-read", 1),
             recycles: true,
@@ -206,6 +210,7 @@ impl WalDir {
 
     /// Returns true if a segment is plaintext or under an earlier key. If none is, a power failure brings none back.
     pub(crate) fn needs_rewrite(&mut self) -> io::Result<bool> {
+        self.join_creation(true);
         for number in list_segments(&self.directory).map_err(|fault| io::Error::other(fault.to_string()))? {
             if self.segment(number)?.content.needs_rewrite() {
                 return Ok(true);
@@ -225,55 +230,6 @@ impl WalDir {
 
     fn path(&self, segment: u64) -> PathBuf {
         segment_path(&self.directory, segment)
-    }
-
-    fn create_segment(&mut self, segment: u64, bytes: u64) -> io::Result<()> {
-        let path = self.path(segment);
-        let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).clone();
-        let is_direct = self.writes_through && !self.keys.is_enabled();
-        let bytes = if is_direct { bytes.next_multiple_of(BLOCK_BYTES as u64) } else { self.keys.file_bytes(bytes) };
-        let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
-        if self.keys.is_enabled() {
-            self.sync_spares()?;
-        }
-        if spare.is_none() {
-            // The spares have an obsolete size.
-            self.remove_spares();
-        }
-        let source = spare.as_ref().unwrap_or(&path);
-        let prepare = |file: File| {
-            let mut content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
-            if spare.is_none() {
-                overwrite_in_place(content.file());
-            }
-            // A spare from a copied store or from an image may have holes.
-            if spare.is_none() || has_holes(content.file())? {
-                allocate(content.file(), 0..bytes)?;
-            }
-            // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
-            content.start_anew()?;
-            // A new plaintext file holds nothing yet, so its fsync goes with the next write, which under load runs on
-            // the WAL thread.
-            let is_queued = spare.is_none() && is_direct && self.output.is_some();
-            let unsynced = is_queued.then(|| File::open(source).ok()).flatten();
-            if unsynced.is_none() && (spare.is_none() || self.keys.is_enabled()) {
-                content.file().sync_all()?;
-            }
-            Ok((content, unsynced))
-        };
-        // A partly allocated segment is unusable.
-        let (content, unsynced) =
-            options.open(source).and_then(prepare).inspect_err(|_| self.failures.remove_file(source))?;
-        self.queued.extend(unsynced.map(|file| Operation::SyncAll(Arc::new(file))));
-        if let Some(spare) = &spare {
-            fs::rename(spare, &path)?;
-        }
-        if !is_direct {
-            self.directory_handle.sync_all()?;
-        }
-        let filled = if spare.is_some() { bytes } else { 0 };
-        self.open.insert(segment, Segment { content, bytes, filled, is_unused: true, is_direct, watch: Watch::Unseen });
-        Ok(())
     }
 
     fn segment(&mut self, segment: u64) -> io::Result<&mut Segment> {
@@ -431,6 +387,14 @@ impl Segment {
 impl WalFiles for WalDir {
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
         self.create_segment(segment, bytes).map_err(|error| to_file_error(&error))
+    }
+
+    fn start_create(&mut self, segment: u64, bytes: u64) {
+        self.start_creation(segment, bytes);
+    }
+
+    fn is_creating(&mut self) -> bool {
+        !self.join_creation(false)
     }
 
     fn release_reserve(&mut self, bytes: u64) -> bool {
@@ -621,6 +585,24 @@ mod tests {
             assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), indexes);
             assert!(ready.notices.is_empty(), "{:?}", ready.notices);
         }
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn segment_that_another_thread_creates_is_usable_or_reports_its_failure() {
+        let directory = temp_dir("ahead");
+        let mut files = WalDir::open(&directory, Keys::default()).unwrap();
+        files.start_thread(|| {}).unwrap();
+        files.start_create(1, 1 << 16);
+        while files.is_creating() {
+            std::thread::yield_now();
+        }
+        assert_eq!(fs::metadata(segment_path(&directory, 1)).unwrap().len(), 1 << 16);
+        assert_eq!((files.create(1, 1 << 16), files.write(1, 0, b"record")), (Ok(()), Ok(())));
+        fs::create_dir(segment_path(&directory, 2)).unwrap();
+        files.start_create(2, 1 << 16);
+        assert!(files.create(2, 1 << 16).is_err());
+        assert_eq!(files.create(3, 1 << 16), Ok(()));
         fs::remove_dir_all(directory).unwrap();
     }
 

@@ -99,6 +99,14 @@ pub trait WalFiles {
     /// within `bytes` cannot run out of space.
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError>;
 
+    /// May start `create` on another thread. The next call of `create` has the same arguments, and returns the result.
+    fn start_create(&mut self, _segment: u64, _bytes: u64) {}
+
+    /// Returns whether that call would have to wait.
+    fn is_creating(&mut self) -> bool {
+        false
+    }
+
     /// Releases reserved space on a full disk so that a segment of `bytes` fits. Returns false if none is reserved.
     fn release_reserve(&mut self, _bytes: u64) -> bool {
         false

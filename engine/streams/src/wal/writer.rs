@@ -67,6 +67,8 @@ pub struct Wal<F> {
     highest: u64,
     /// Number and size of the preallocated next segment.
     preallocated: Option<(u64, u64)>,
+    /// The same while that segment is being created.
+    creating: Option<(u64, u64)>,
     /// Header of the active segment, which `capacity`, `end` and `chain` also describe.
     header: Option<SegmentHeader>,
     capacity: u64,
@@ -130,6 +132,7 @@ impl<F: WalFiles> Wal<F> {
             segments: segments.collect(),
             highest: end.highest_segment,
             preallocated: None,
+            creating: None,
             header: None,
             capacity: 0,
             end: end.end,
@@ -375,6 +378,8 @@ impl<F: WalFiles> Wal<F> {
         if u32::try_from(needed).is_err() {
             return Err(FileError::Other("write batch exceeds the maximum WAL segment size".into()));
         }
+        // After a failure, `preallocate` tries again.
+        let _created = self.finish_creation();
         if self.preallocated.is_some_and(|(_, capacity)| capacity < needed) {
             self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
         }
@@ -432,10 +437,19 @@ impl<F: WalFiles> Wal<F> {
     fn preallocate(&mut self, capacity: u64) -> Result<(), FileError> {
         if self.preallocated.is_none() {
             self.highest += 1;
-            self.files.create(self.highest, capacity).inspect_err(|_| self.files.remove(self.highest))?;
-            self.preallocated = Some((self.highest, capacity));
+            self.creating = Some((self.highest, capacity));
+            self.finish_creation()?;
         }
         self.space_error = None;
+        Ok(())
+    }
+
+    /// Waits for the segment that is being created, if there is one.
+    fn finish_creation(&mut self) -> Result<(), FileError> {
+        if let Some((number, capacity)) = self.creating.take() {
+            self.files.create(number, capacity).inspect_err(|_| self.files.remove(number))?;
+            (self.preallocated, self.space_error) = (Some((number, capacity)), None);
+        }
         Ok(())
     }
 
@@ -460,8 +474,16 @@ impl<F: WalFiles> Wal<F> {
             // Publishes are rejected until this succeeds, so no write would reopen a closed segment.
             Some(_) => self.fault.is_none() && now_ns >= self.retry_ns,
         };
-        if is_due && self.preallocated.is_none() {
-            if let Err(fault) = self.preallocate(self.segment_bytes) {
+        if is_due && self.preallocated.is_none() && self.creating.is_none() {
+            self.highest += 1;
+            self.creating = Some((self.highest, self.segment_bytes));
+            // No timer would wait for the result of a retry.
+            if self.space_error.is_none() {
+                self.files.start_create(self.highest, self.segment_bytes);
+            }
+        }
+        if self.creating.is_some() && !self.files.is_creating() {
+            if let Err(fault) = self.finish_creation() {
                 self.space_error = Some(fault);
                 self.retry_ns = now_ns + RETRY_NS;
             }
@@ -563,6 +585,7 @@ impl<F: WalFiles> Wal<F> {
     /// Makes the next sync start a newly created segment. Returns the current segment's number.
     pub fn rotate(&mut self, now_ns: u64) -> u64 {
         self.sync_and_mark(now_ns);
+        let _created = self.finish_creation();
         self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
         self.rotate_pending = true;
         self.before_newest(0).unwrap_or(0)

@@ -83,6 +83,7 @@ impl WalDir {
         if is_linked(&self.directory_handle, &self.directory)? {
             return Ok(());
         }
+        self.join_creation(true);
         let store = self.directory.parent().unwrap_or(&self.directory).to_owned();
         File::open(&store)?;
         create_directory(&self.directory)?;
