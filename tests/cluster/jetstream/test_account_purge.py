@@ -64,11 +64,10 @@ async def test_next_meta_leader_completes_a_purge_and_keeps_later_streams(tmp_pa
                 return "config" in await js.try_api("STREAM.CREATE.S0", name="S0", placement={"tags": [host]})
 
             await eventually(is_created, what="a new stream of an old name", within_s=60)
+            assert (await js.api("INFO"))["streams"] == 1, "no old stream may exist beside a new one"
             await js.wait_for_stream_interest("S0")
             assert (await js.publish("S0"))["seq"] == 1
             await js.expect_api_error("STREAM.INFO.S1", 10059)
-            await wait_for_stream_count(js, 1)
-            assert (await js.state("S0"))["messages"] == 1
         assert any('is purging account "A"' in server.log_text() for server in cluster.servers.values())
 
 

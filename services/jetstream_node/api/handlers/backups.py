@@ -120,12 +120,9 @@ class BackupHandlers:
         account, name = request.account, request.args[0]
         config = replace(params.config.to_config(), name=params.config.name or name)
         validation.check_name(config, name)
+        await self._purger.wait_until_purged(account)
+        self._validate(account, config)
         purges = self._purger.request_counts[account.name]
-
-        async def validate() -> None:
-            self._validate(account, config)
-
-        await self._purger.run_after_purge(account, name, validate)
 
         async def on_received(spool: IO[bytes], final_reply: bytes) -> bytes:
             try:

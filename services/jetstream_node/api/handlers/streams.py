@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
@@ -110,17 +109,18 @@ class StreamHandlers:
         """Create a stream. Repeating the request with an identical configuration succeeds."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         validation.check_name(params, request.args[0])
-        account, create = request.account, self._create_staged if is_staged(params) else self._create_ordinary
-        outcome = await self._purger.run_after_purge(account, request.args[0], partial(create, request, params))
+        account = request.account
+        await self._purger.wait_until_purged(account)
+        if is_staged(params):
+            async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
+                outcome = await self._staged.create(request, params.to_config())
+        else:
+            outcome = await self._create_ordinary(request, params)
         if outcome.is_new:
             info = await self._assigner.finish_create(account, outcome.stream, now=request.now, is_restored=False)
         else:
             info = await self._assigner.fetch_info(outcome.stream, now=request.now)
         return replace(info, did_create=self._settings.standalone or outcome.is_new)
-
-    async def _create_staged(self, request: Request, params: bodies.StreamConfigRequest) -> Creation:
-        async with self._assigner.account_locks[request.account.name].hold(), self._assigner.lock.hold():
-            return await self._staged.create(request, params.to_config())
 
     async def _create_ordinary(self, request: Request, params: bodies.StreamConfigRequest) -> Creation:
         validation.check_creatable(params)
@@ -189,11 +189,6 @@ class StreamHandlers:
     async def update(self, request: Request) -> StreamInfo:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
-        commit = partial(self._commit_update, request, params)
-        stream = await self._purger.run_after_purge(request.account, request.args[0], commit)
-        return await self._assigner.fetch_updated_info(stream, now=request.now)
-
-    async def _commit_update(self, request: Request, params: bodies.StreamConfigRequest) -> Stream:
         account, is_prepared = request.account, False
         while True:
             async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
@@ -206,13 +201,14 @@ class StreamHandlers:
                 if is_prepared or not (needs_sizes or limits):
                     move = await self._mover.plan_update(stream, config)
                     await self._assigner.update(account, stream, config, now=request.now, move=move)
-                    return stream
+                    break
             # Other nodes may not answer for seconds, so no lock is held meanwhile.
             if needs_sizes:
                 await self._mover.measure()
             if limits:
                 await self._check_consumer_limits(stream, limits)
             is_prepared = True
+        return await self._assigner.fetch_updated_info(stream, now=request.now)
 
     def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
         account = request.account

@@ -6,47 +6,34 @@ From stored format 11 on, the meta state records a purge until it is complete, s
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX
-from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
+from services.jetstream_node.api.meta_leader.assignments import StreamAssigner, check_not_purging
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.entries import BeginPurge, CompletePurge
 from services.jetstream_node.meta.state_machine import StreamAssignment
-from services.jetstream_node.schema.errors import ApiError, unavailable
+from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams.registry import Account
 from services.shared.engine.operations import META
 from services.shared.process.batches import for_each_batch
 from services.shared.telemetry.boundary import Boundary
 from services.shared.telemetry.log import About, Logger
-from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.stored_formats import PURGES_FORMAT
-
-T = TypeVar("T")
 
 WAIT_S: Final = 3.0
 """How long a request waits for a recorded purge. Clients give up after 5 s by default."""
 RETRY_S: Final = 1.0
-_CONFLICTS: Final = frozenset(
-    {
-        ErrorCode.INSUFFICIENT_MEMORY,
-        ErrorCode.INSUFFICIENT_STORAGE,
-        ErrorCode.MAX_STREAMS_REACHED,
-        ErrorCode.NO_SUITABLE_PEERS,
-        ErrorCode.SUBJECTS_OVERLAP,
-    }
-)
-"""The errors that the streams of a purge can cause for another stream until they are deleted."""
 
 
 class AccountPurger:
-    """Starts and continues the purges of accounts, and orders their later requests after them."""
+    """Starts and continues the purges of accounts."""
 
     def __init__(self, meta: MetaStore, assigner: StreamAssigner, leaders: LeaderTracker, log: Logger) -> None:
         self._meta = meta
@@ -65,26 +52,16 @@ class AccountPurger:
         if machine.store_format < PURGES_FORMAT:
             await self._delete_streams(account_name, machine.next_group, remedy="so repeat it")
             return
-        await self._meta.commit(BeginPurge(account_name))
+        async with self._assigner.account_locks[account_name].hold():
+            await self._meta.commit(BeginPurge(account_name))
         self.resume()
         await self._wait_for_end(account_name)
 
-    async def run_after_purge(self, account: Account, name: str, change: Callable[[], Awaitable[T]]) -> T:
-        """Create or update the stream `name` through `change`, as if a purge of the account were complete."""
-        if not account.purged_below:
-            return await change()
-        for stream in (account.streams.get(name), account.replacements.get(name)):
-            if stream is not None and account.is_purged(stream):
-                await self._assigner.delete(stream.assignment)
-        try:
-            return await change()
-        except ApiError as error:
-            if error.err_code not in _CONFLICTS:
-                raise
+    async def wait_until_purged(self, account: Account) -> None:
+        """Call before creating a stream. Raise ApiError if a purge of the account goes on for more than `WAIT_S`."""
+        if account.purged_below:
             await self._wait_for_end(account.name)
-            if account.purged_below:
-                raise unavailable(f"the account is still being purged, so try again: {error.description}") from None
-        return await change()
+            check_not_purging(account)
 
     async def _wait_for_end(self, account_name: str) -> None:
         def is_over() -> bool:
@@ -107,7 +84,6 @@ class AccountPurger:
                     nursery.start_soon(self._complete, account_name)
 
     async def _complete(self, account_name: str) -> None:
-        """A further purge of the account raises the bound, and so causes another round."""
         while (below := self._meta.machine.purges.get(account_name)) and self._leaders.is_leader(META):
             with Boundary(self._log, "the purge of an account"), suppress(ApiError):
                 await self._delete_streams(account_name, below, remedy="and the meta leader will continue it")

@@ -49,6 +49,12 @@ class Creation(NamedTuple):
     is_new: bool
 
 
+def check_not_purging(account: Account) -> None:
+    """Refuse a new stream during a purge. An old one might source from it, answer its gets or send it dead letters."""
+    if account.purged_below:
+        raise unavailable(f"the account is being purged and has {len(account.streams)} stream(s) left, so try again")
+
+
 class StreamAssigner:
     """Assigns streams to nodes. Hold `lock` from validating a change against the meta state until it is committed."""
 
@@ -144,6 +150,7 @@ class StreamAssigner:
 
     async def commit_create(self, account: Account, entry: entries.CreateStream) -> Stream:
         """Commit a new stream. Until then it is pending, so that the validation of others can go ahead."""
+        check_not_purging(account)
         self._record_pending(account, entry, 1)
         try:
             change = await self._meta.commit(entry)

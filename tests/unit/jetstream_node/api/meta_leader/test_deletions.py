@@ -1,7 +1,5 @@
 """Deletions keep other accounts waiting only for their commits, and their own account until the replicas are gone."""
 
-from functools import partial
-
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -118,59 +116,49 @@ async def test_failure_ends_an_unrecorded_purge_after_the_deletions_in_progress(
     assert node.lines[-1].startswith(f'WRN The purge of account "A" {outcome}')
 
 
-async def test_slow_purge_is_answered_in_time_hides_its_streams_and_spares_later_ones(nursery, autojump_clock):
+async def test_slow_purge_is_answered_in_time_hides_its_streams_and_outlasts_a_failure(nursery, autojump_clock):
     node = Node(failing="S5")
     nursery.start_soon(node.purger.run)
     node.may_commit.set()
     await node.purger.purge("A")
     assert (trio.current_time(), len(node.a.streams)) == (WAIT_S, COUNT - HOLDERS_MAX)
-    node.add("A", "LATER")
-    assert (node.a.stream_names(""), node.a.find_stream("S0")) == (["LATER"], None)
+    assert (node.a.stream_names(""), node.a.find_stream("S0")) == ([], None)
     assert len(node.b.stream_names("")) == COUNT
     node.may_remove.set()
     await node.wait_for(lambda: node.lines[-1].startswith("WRN"), timeout_s=60)
     assert "S5" in node.a.streams
     node.failing = ""
     await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
-    assert (list(node.a.streams), node.a.purged_below) == (["LATER"], 0)
+    assert (list(node.a.streams), node.a.purged_below) == ([], 0)
 
 
-async def test_second_purge_includes_the_streams_created_during_the_first(nursery, autojump_clock):
-    node = Node()
-    nursery.start_soon(node.purger.run)
-    node.may_commit.set()
-    await node.purger.purge("A")
-    node.add("A", "BETWEEN")
-    await node.purger.purge("A")
-    node.add("A", "LATER")
-    restarted = MetaStateMachine()
+async def test_snapshot_keeps_a_purge_until_its_completion():
+    node, restarted = Node(), MetaStateMachine()
+    node.apply(entries.BeginPurge("A"))
+    below = node.machine.next_group
+    node.apply(entries.CompletePurge("A", below - 1))
     restarted.restore(node.machine.snapshot())
-    assert restarted.purges == {"A": node.a.streams["LATER"].group}
-    node.may_remove.set()
-    await node.wait_for(lambda: not node.machine.purges, timeout_s=60)
-    assert list(node.a.streams) == ["LATER"]
+    assert restarted.purges == {"A": below}
+    node.apply(entries.CompletePurge("A", below))
+    assert "purges" not in node.machine.snapshot()
 
 
-async def test_creation_during_a_purge_deletes_its_namesake_and_waits_only_after_a_conflict(nursery, autojump_clock):
+async def test_no_stream_is_created_beside_those_of_a_purge(nursery, autojump_clock):
     node = Node()
     node.allow_all()
     node.apply(entries.BeginPurge("A"))
-
-    async def count_streams(error=None):
-        if error and node.a.streams:
-            raise ApiError(error)
-        return len(node.a.streams)
-
-    create = partial(node.purger.run_after_purge, node.a, "S0")
-    assert await create(count_streams) == COUNT - 1
-    with pytest.raises(ApiError, match="bad request"):
-        await create(partial(count_streams, ErrorCode.BAD_REQUEST))
+    await node.purger.wait_until_purged(node.b)
+    refusal = f"the account is being purged and has {COUNT} stream"
+    with pytest.raises(ApiError, match=refusal):
+        await node.assigner.commit_create(node.a, entries.CreateStream("A", StreamConfig(name="NEW"), ""))
     assert trio.current_time() == 0
-    with pytest.raises(ApiError, match="the account is still being purged, so try again: subjects overlap"):
-        await create(partial(count_streams, ErrorCode.SUBJECTS_OVERLAP))
+    with pytest.raises(ApiError, match=refusal):
+        await node.purger.wait_until_purged(node.a)
+    assert trio.current_time() == WAIT_S
     nursery.start_soon(node.purger.run)
     node.purger.resume()
-    assert await create(partial(count_streams, ErrorCode.MAX_STREAMS_REACHED)) == 0
+    await node.purger.wait_until_purged(node.a)
+    assert not node.a.streams
 
 
 async def test_deletion_shows_a_running_restore_why_it_fails():
