@@ -275,6 +275,11 @@ impl BlockFiles {
         }
     }
 
+    /// Returns whether a file cannot simply be overwritten, so that `sync` has to do the erasure.
+    fn defers_erasure(&self, name: FileName) -> Result<bool, StorageError> {
+        self.with_file(name, false, |file| Ok(file.is_authenticated() || is_shared(file)?))
+    }
+
     /// Zeroes the erased ranges in `bytes`, which were read at `offset`.
     fn hide_erased(&self, name: FileName, offset: u64, bytes: &mut [u8]) {
         let end = offset + bytes.len() as u64;
@@ -457,11 +462,16 @@ impl BlockStorage for BlockFiles {
     }
 
     fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
-        if !self.with_file(name, false, |file| Ok(file.is_authenticated() || is_shared(file)?))? {
+        if !self.defers_erasure(name)? {
             return self.with_file(name, false, |file| file.zero_range(offset, bytes));
         }
         self.erased.entry(name).or_default().push(offset..offset + bytes as u64);
         Ok(())
+    }
+
+    /// Opening an encrypted file reads its header, so the keys decide for those.
+    fn erases_slowly(&self, name: FileName) -> bool {
+        self.keys.is_authenticated() || self.defers_erasure(name) == Ok(true)
     }
 
     fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
@@ -519,7 +529,9 @@ impl BlockStorage for BlockFiles {
     }
 
     fn take_rewritten(&mut self, wait: bool) -> Option<Rewrite> {
-        self.rewrite.take(wait)
+        let rewrite = self.rewrite.take(wait)?;
+        rewrite.replaced_file().into_iter().for_each(|name| self.close_cached(name));
+        Some(rewrite)
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {

@@ -80,6 +80,10 @@ impl BlockStorage for StreamFiles {
         forward!(self.erase(name, offset, bytes))
     }
 
+    fn erases_slowly(&self, name: FileName) -> bool {
+        forward!(self.erases_slowly(name))
+    }
+
     fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
         forward!(self.sync(name))
     }

@@ -126,7 +126,7 @@ impl<B: BlockStorage> Store<B> {
         }
         // A rewrite holds up secure deletes. If it has failed, the next one repeats it.
         self.finish_rewrite(true);
-        let mut writes = self.prepare_checkpoint(extra.into())?;
+        let mut writes = self.prepare_checkpoint(extra.into(), false)?;
         writes.perform(&mut self.blocks);
         self.complete_checkpoint(writes)
     }
@@ -152,7 +152,7 @@ impl<B: BlockStorage> Store<B> {
         if self.options.in_memory {
             return Some(Ok(()));
         }
-        let writes = match self.prepare_checkpoint(extra.into()) {
+        let writes = match self.prepare_checkpoint(extra.into(), true) {
             Ok(writes) => writes,
             Err(error) => return Some(Err(error)),
         };
@@ -179,7 +179,7 @@ impl<B: BlockStorage> Store<B> {
 
     /// Encodes a checkpoint. The store counts it as written until `complete_checkpoint` finds otherwise, so a file that
     /// becomes obsolete meanwhile outlives two further checkpoints.
-    fn prepare_checkpoint(&mut self, extra: Pieces) -> Result<CheckpointWrites, StorageError> {
+    fn prepare_checkpoint(&mut self, extra: Pieces, is_background: bool) -> Result<CheckpointWrites, StorageError> {
         self.finish_checkpoint(true).transpose()?;
         self.flush();
         if let Some(error) = &self.write_error {
@@ -187,7 +187,7 @@ impl<B: BlockStorage> Store<B> {
         }
         self.dirty.dedup();
         self.dirty.retain(|&block| self.segments.iter().rev().any(|segment| segment.block == block));
-        self.overwrite_erased();
+        self.overwrite_erased(is_background);
         self.dirty.sort_unstable();
         self.dirty.dedup();
         // After a failed fsync, data may never reach the disk even if a later one succeeds.
@@ -217,8 +217,9 @@ impl<B: BlockStorage> Store<B> {
         self.checkpoints += 1;
         self.obsolete.extend(self.rewrites.superseded.drain(..).map(|name| (name, 0)));
         let files = std::mem::take(&mut self.obsolete).into_iter();
-        let (obsolete, kept) =
-            files.partition(|&(name, since)| self.is_unreferenced(name, since) && !self.erasures.holds(name));
+        let (obsolete, kept) = files.partition(|&(name, since)| {
+            self.is_unreferenced(name, since) && !self.erasures.holds(name) && !self.rewrites.holds(name)
+        });
         self.obsolete = kept;
         let blocks = std::mem::take(&mut self.dirty);
         self.rewrites.syncing.clone_from(&blocks);

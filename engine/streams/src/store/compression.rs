@@ -9,6 +9,7 @@ use std::ops::Range;
 use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Level};
 
 use super::damage::BlockImage;
+use super::erasure::CompressedErasure;
 use super::files::{BlockStorage, FileName, LoadPriority, StorageError};
 use super::index_file::to_u32s;
 use super::record::{self, BLOCK_HEADER_BYTES};
@@ -47,6 +48,16 @@ pub(super) fn compress_source(files: &impl BlockStorage, source: &Source) -> Res
         && image.bytes.starts_with(&record::block_header(block).0)
         && source.records.iter().all(|&(seq, extent)| image.check(block, seq, extent).is_ok());
     is_intact.then(|| compress_block(&image.bytes)).ok_or(block)
+}
+
+/// Returns the content of a compressed file after an erasure.
+pub(super) fn erase(
+    files: &impl BlockStorage,
+    CompressedErasure { block, end, ranges }: &CompressedErasure,
+) -> Result<Vec<u8>, StorageError> {
+    let mut bytes = BlockImage::read_without_faults(files, (*block, true), 0..*end as usize)?;
+    ranges.iter().for_each(|range| bytes.get_mut(range.start as usize..range.end as usize).unwrap_or_default().fill(0));
+    Ok(compress_block(&bytes))
 }
 
 /// Reads from a block at an uncompressed `offset`, decompressing if necessary.
@@ -164,17 +175,6 @@ impl<B: BlockStorage> Store<B> {
             self.rewrites.superseded.push(FileName::Block(block));
         }
         exists
-    }
-
-    /// Zeroes ranges of a compressed block whose uncompressed size is `block_end`.
-    pub(super) fn erase_compressed(
-        &mut self,
-        (block, block_end): (u64, u32),
-        ranges: impl Iterator<Item = Range<u64>>,
-    ) -> Result<(), StorageError> {
-        let mut bytes = BlockImage::read_without_faults(&self.blocks, (block, true), 0..block_end as usize)?;
-        ranges.for_each(|range| bytes.get_mut(range.start as usize..range.end as usize).unwrap_or_default().fill(0));
-        self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))
     }
 }
 

@@ -4,26 +4,39 @@
 //! overwritten only when its file could be deleted: once neither checkpoint nor a snapshot has the message (ADR-0061).
 //! Checkpoints list the ranges that wait, so that a restart does not forget them.
 //!
+//! A compressed block has to be written anew, which a [rewrite](super::rewrite) does on another thread.
+//!
 //! A crash can leave stale records in the active block, after the end that the checkpoint gives it. Replay stores those
 //! messages again in a new block. No index refers to the stale records, so the next secure delete overwrites all of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::files::{BlockStorage, FileName, StorageError};
-use super::{record, Store, SubjectId};
+use super::rewrite::Task;
+use super::{compression, record, Store, SubjectId};
 use crate::encoding::binary::{Reader, Writer};
 
 /// The first byte of the section in a checkpoint. The lost messages have 1, and the summaries 2 or 4.
 const SECTION: u8 = 3;
-/// A compressed block is written anew, so one checkpoint takes on no more than these.
-const COMPRESSED_BLOCKS_MAX: usize = 4;
+/// How many blocks one checkpoint takes on if each keeps the caller waiting for the disk: a checkpoint that is meant to
+/// run in the background, and one that the caller waits for anyway.
+const BACKGROUND_SLOW_BLOCKS_MAX: usize = 2;
+const SLOW_BLOCKS_MAX: usize = 4;
 
 #[derive(Debug, Clone)]
 struct Erasure {
     range: Range<u64>,
     /// The checkpoint count at which its message was removed.
     since: u64,
+}
+
+/// The ranges to zero in a compressed block, whose uncompressed size is `end`.
+#[derive(Debug)]
+pub(super) struct CompressedErasure {
+    pub(super) block: u64,
+    pub(super) end: u32,
+    pub(super) ranges: Vec<Range<u64>>,
 }
 
 /// The ranges that wait to be overwritten.
@@ -37,6 +50,13 @@ pub(super) struct Erasures {
 impl Erasures {
     fn add(&mut self, block: u64, range: Range<u64>, since: u64) {
         self.by_block.entry(block).or_default().push(Erasure { range, since });
+    }
+
+    /// Lists the blocks, starting with the one that has waited longest.
+    fn blocks_in_turn(&self) -> Vec<u64> {
+        let mut blocks: Vec<u64> = self.by_block.keys().copied().collect();
+        blocks.sort_by_cached_key(|block| self.by_block[block].iter().map(|one| one.since).min());
+        blocks
     }
 
     /// Returns whether a file must stay until a part of it is overwritten.
@@ -99,7 +119,7 @@ impl<B: BlockStorage> Store<B> {
             self.erasures.add(block, range, self.checkpoints);
         }
         if self.options.in_memory {
-            self.overwrite_erased();
+            self.overwrite_erased(false);
         }
         self.remove(seq)
     }
@@ -109,15 +129,50 @@ impl<B: BlockStorage> Store<B> {
         !self.erasures.by_block.is_empty()
     }
 
-    /// Overwrites the ranges that no replay can read any more. The caller has their blocks synced.
-    pub(super) fn overwrite_erased(&mut self) {
-        let mut compressed_blocks = 0;
-        for (block, erasures) in std::mem::take(&mut self.erasures.by_block) {
+    /// Returns the uncompressed size of a block if a rewrite can erase in it.
+    fn size_to_rewrite(&self, block: u64) -> Option<u32> {
+        let at = self.compressed.contains(&block).then(|| self.position_of(block))??;
+        // Only a checkpoint deletes the plain file together with the erasure.
+        let mut unused = self.obsolete.iter().map(|(name, _)| name).chain(&self.rewrites.superseded);
+        let has_plain_file = unused.any(|name| *name == FileName::Block(block));
+        (self.is_intact(&self.segments[at]) && !has_plain_file).then_some(self.segments[at].end)
+    }
+
+    pub(super) fn plan_erasure(&self) -> Option<Task> {
+        self.erasures.blocks_in_turn().into_iter().find_map(|block| {
+            // The checkpoint in progress is counted already, but may fail.
+            let is_due = |one: &&Erasure| {
+                self.is_unreferenced(FileName::Block(block), one.since + u64::from(self.is_checkpointing))
+            };
+            let end = self.size_to_rewrite(block)?;
+            let ranges: Vec<_> =
+                self.erasures.by_block[&block].iter().filter(is_due).map(|one| one.range.clone()).collect();
+            (!ranges.is_empty()).then_some(Task::Erase(CompressedErasure { block, end, ranges }))
+        })
+    }
+
+    /// Forgets the ranges that a rewrite has zeroed.
+    pub(super) fn adopt_erased(&mut self, CompressedErasure { block, ranges, .. }: &CompressedErasure) {
+        self.pages.invalidate(*block);
+        let zeroed: BTreeSet<_> = ranges.iter().map(|range| (range.start, range.end)).collect();
+        let mut waiting = self.erasures.by_block.remove(block).unwrap_or_default();
+        waiting.retain(|one| !zeroed.contains(&(one.range.start, one.range.end)));
+        self.erasures.by_block.extend((!waiting.is_empty()).then_some((*block, waiting)));
+    }
+
+    /// Overwrites the ranges that no replay can read any more. The caller has their blocks synced. A checkpoint that
+    /// `is_background` leaves compressed blocks to rewrites.
+    pub(super) fn overwrite_erased(&mut self, is_background: bool) {
+        let mut slow_blocks_left = if is_background { BACKGROUND_SLOW_BLOCKS_MAX } else { SLOW_BLOCKS_MAX };
+        for block in self.erasures.blocks_in_turn() {
+            let erasures = self.erasures.by_block.remove(&block).unwrap_or_default();
             let (mut due, mut waiting): (Vec<_>, Vec<_>) =
                 erasures.into_iter().partition(|erasure| self.is_unreferenced(FileName::Block(block), erasure.since));
-            let is_compressed = self.compressed.contains(&block);
-            compressed_blocks += usize::from(is_compressed && !due.is_empty());
-            if is_compressed && compressed_blocks > COMPRESSED_BLOCKS_MAX || self.rewrites.reads(block) {
+            let is_left = is_background && self.size_to_rewrite(block).is_some() || self.rewrites.reads(block);
+            let is_slow = !due.is_empty()
+                && (self.compressed.contains(&block)
+                    || is_background && self.blocks.erases_slowly(FileName::Block(block)));
+            if is_left || is_slow && slow_blocks_left == 0 {
                 waiting.append(&mut due);
             } else if let Err(error) = self.overwrite(block, &due) {
                 // The checkpoint goes on, because it may be what frees the space for this.
@@ -128,6 +183,8 @@ impl<B: BlockStorage> Store<B> {
                     ));
                 }
                 waiting.append(&mut due);
+            } else {
+                slow_blocks_left -= usize::from(is_slow);
             }
             self.erasures.by_block.extend((!waiting.is_empty()).then_some((block, waiting)));
         }
@@ -145,7 +202,10 @@ impl<B: BlockStorage> Store<B> {
         }
         let at = self.position_of(block);
         if self.compressed.contains(&block) {
-            return at.map_or(Ok(()), |at| self.erase_compressed((block, self.segments[at].end), ranges));
+            let Some(at) = at else { return Ok(()) };
+            let erasure = CompressedErasure { block, end: self.segments[at].end, ranges: ranges.collect() };
+            let content = compression::erase(&self.blocks, &erasure)?;
+            return self.blocks.replace(FileName::Compressed(block), &content);
         }
         // The file of a dropped block may lack its last records, and that of a memory stream those in the write buffer.
         let name = FileName::Block(block);

@@ -204,7 +204,7 @@ impl<B: BlockStorage> Store<B> {
     pub fn end_export(&mut self, export: Export) {
         self.exports.retain(|blocks| !Arc::ptr_eq(blocks, &export.blocks));
         if self.options.in_memory {
-            self.overwrite_erased();
+            self.overwrite_erased(false);
             // A memory stream has no checkpoint that would do this.
             for (name, since) in std::mem::take(&mut self.obsolete) {
                 if !self.is_unreferenced(name, since) || self.blocks.remove(name).is_err() {

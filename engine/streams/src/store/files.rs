@@ -162,6 +162,10 @@ pub trait BlockStorage {
     fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
         self.write(name, offset, &vec![0; bytes])
     }
+    /// Returns whether, after an `erase` in this file, the next checkpoint cannot run in the background.
+    fn erases_slowly(&self, _name: FileName) -> bool {
+        false
+    }
     /// Makes the file's data and directory entry durable.
     fn sync(&mut self, name: FileName) -> Result<(), StorageError>;
     /// Atomically and durably replaces the whole file.

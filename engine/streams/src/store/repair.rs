@@ -147,6 +147,9 @@ impl<B: BlockStorage> Store<B> {
 
     /// Durably writes the copies for a block into it. Returns `None` if the file turned out not to need it.
     pub fn repair_block(&mut self, block: u64) -> Result<Option<RepairedBlock>, StorageError> {
+        if self.rewrites.holds(self.file_of(block)) {
+            self.finish_rewrite(true);
+        }
         let waited = self.damage.waiting.remove(&block);
         let Some(examined) = self.examine_for_repair(block)? else {
             self.damage.broken.remove(&block);

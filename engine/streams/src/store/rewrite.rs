@@ -1,12 +1,13 @@
 //! Rewrites sealed blocks in three steps, so that the slow one can run on another thread (ADR-0062).
 //!
-//! The store describes one [compaction](super::compact) or [compression](super::compression) in a [`Rewrite`], the
-//! storage performs it, and the store takes the new file into use. Meanwhile the store appends, removes and writes
-//! checkpoints, but [overwrites](super::erasure) nothing in the blocks that are read.
+//! The store describes one [compaction](super::compact), [compression](super::compression) or [erasure](super::erasure)
+//! in a [`Rewrite`], the storage performs it, and the store takes the new file into use. Meanwhile the store appends,
+//! removes and writes checkpoints, but overwrites nothing in the blocks that are read.
 
 use std::collections::BTreeSet;
 
 use super::compact::Compaction;
+use super::erasure::CompressedErasure;
 use super::files::{BlockStorage, FileName, StorageError};
 use super::segment::Segment;
 use super::{compression, SeqSet, Store};
@@ -25,20 +26,24 @@ pub(super) struct Source {
 pub(super) enum Task {
     Compact(Compaction),
     Compress(Source),
+    /// Replaces a file that is in use. Readers find the same messages in the old and in the new one.
+    Erase(CompressedErasure),
 }
 
 impl Task {
-    fn sources(&self) -> &[Source] {
+    fn sources(&self) -> Vec<u64> {
         match self {
-            Self::Compact(compaction) => &compaction.sources,
-            Self::Compress(source) => std::slice::from_ref(source),
+            Self::Compact(compaction) => compaction.sources.iter().map(|source| source.block).collect(),
+            Self::Compress(Source { block, .. }) | Self::Erase(CompressedErasure { block, .. }) => vec![*block],
         }
     }
 
     fn output(&self) -> FileName {
         match self {
             Self::Compact(compaction) => FileName::Block(compaction.block),
-            Self::Compress(source) => FileName::Compressed(source.block),
+            Self::Compress(Source { block, .. }) | Self::Erase(CompressedErasure { block, .. }) => {
+                FileName::Compressed(*block)
+            }
         }
     }
 }
@@ -65,18 +70,25 @@ impl Rewrite {
         self.superseded.iter().copied()
     }
 
+    /// Returns the file that is replaced while the store may have it open.
+    pub fn replaced_file(&self) -> Option<FileName> {
+        self.task.as_ref().filter(|task| matches!(task, Task::Erase(_))).map(Task::output)
+    }
+
     /// Performs the operations and records how far they got.
     pub fn perform(&mut self, files: &mut impl BlockStorage) {
         self.superseded.retain(|&name| files.remove(name).is_err());
+        let is_output_new = self.replaced_file().is_none();
         let Some(task) = &mut self.task else { return };
         let content = match task {
             Task::Compact(compaction) => compaction.merge(files),
             Task::Compress(source) => compression::compress_source(files, source),
+            Task::Erase(erasure) => compression::erase(files, erasure).map_err(|_| erasure.block),
         };
         self.result = content.map_err(Failure::Read).and_then(|content| {
             files.replace(task.output(), &content).map_err(|error| {
                 // The file exists if only its directory could not be synced. The first error is the one to report.
-                let _removed = files.remove(task.output());
+                let _removed = is_output_new.then(|| files.remove(task.output()));
                 Failure::Write(error)
             })
         });
@@ -88,6 +100,7 @@ impl Rewrite {
 pub(super) struct Rewrites {
     /// The blocks that the started rewrite reads, if there is one.
     sources: Option<Vec<u64>>,
+    replaced: Option<FileName>,
     /// The started rewrite, if the storage has no thread for it.
     performed: Option<Rewrite>,
     /// Files that no checkpoint needs: plain copies of compressed blocks, and results that came too late.
@@ -104,6 +117,11 @@ impl Rewrites {
     pub(super) fn reads(&self, block: u64) -> bool {
         self.sources.as_ref().is_some_and(|sources| sources.contains(&block))
     }
+
+    /// Returns whether the started rewrite may replace a file, which must then be neither deleted nor repaired.
+    pub(super) fn holds(&self, name: FileName) -> bool {
+        self.replaced == Some(name)
+    }
 }
 
 impl<B: BlockStorage> Store<B> {
@@ -115,14 +133,17 @@ impl<B: BlockStorage> Store<B> {
             return false;
         }
         let task = match self.write_error.is_none() && self.loading.miscounted.is_none() {
-            true => self.plan_compaction(spares_oldest).or_else(|| self.plan_compression()),
+            true => {
+                self.plan_erasure().or_else(|| self.plan_compaction(spares_oldest)).or_else(|| self.plan_compression())
+            }
             false => None,
         };
         if task.is_none() && self.rewrites.superseded.is_empty() {
             return false;
         }
-        self.rewrites.sources = Some(task.iter().flat_map(Task::sources).map(|source| source.block).collect());
+        self.rewrites.sources = Some(task.iter().flat_map(Task::sources).collect());
         let rewrite = Rewrite { superseded: std::mem::take(&mut self.rewrites.superseded), task, result: Ok(()) };
+        self.rewrites.replaced = rewrite.replaced_file();
         self.rewrites.performed = self.blocks.rewrite_later(rewrite);
         self.rewrites.performed.iter_mut().for_each(|rewrite| rewrite.perform(&mut self.blocks));
         true
@@ -138,7 +159,7 @@ impl<B: BlockStorage> Store<B> {
     pub fn finish_rewrite(&mut self, wait: bool) -> Option<Result<(), StorageError>> {
         let Rewrite { superseded, task, result } =
             self.rewrites.performed.take().or_else(|| self.blocks.take_rewritten(wait))?;
-        self.rewrites.sources = None;
+        (self.rewrites.sources, self.rewrites.replaced) = (None, None);
         // Checkpoints try again to delete these, and report the error.
         self.obsolete.extend(superseded.into_iter().map(|name| (name, 0)));
         let Some(task) = task else { return Some(Ok(())) };
@@ -148,10 +169,14 @@ impl<B: BlockStorage> Store<B> {
                 let is_used = match &task {
                     Task::Compact(compaction) => self.adopt_compacted(compaction),
                     Task::Compress(source) => self.adopt_compressed(source.block),
+                    Task::Erase(erasure) => {
+                        self.adopt_erased(erasure);
+                        true
+                    }
                 };
                 if !is_used {
                     self.rewrites.superseded.push(task.output());
-                    self.rewrites.skipped.extend(task.sources().iter().map(|source| source.block));
+                    self.rewrites.skipped.extend(task.sources());
                 }
             }
             // The file of a block that was emptied meanwhile may be gone.
@@ -183,6 +208,11 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns whether a sealed block is completely in its file, and awaits neither a repair nor a secure delete.
     pub(super) fn can_rewrite(&self, segment: &Segment) -> bool {
+        self.is_intact(segment) && !self.erasures.holds(FileName::Block(segment.block))
+    }
+
+    /// Like `can_rewrite`, regardless of secure deletes.
+    pub(super) fn is_intact(&self, segment: &Segment) -> bool {
         let (block, seqs) = (segment.block, segment.first..segment.end_seq());
         let is_among = |set: &SeqSet| set.next_from(seqs.start).is_some_and(|seq| seqs.contains(&seq));
         ![&self.damage.suspects, &self.damage.broken, &self.rewrites.skipped].iter().any(|set| set.contains(&block))
@@ -190,7 +220,6 @@ impl<B: BlockStorage> Store<B> {
             && !is_among(&self.damage.faulted)
             && self.copies.range(seqs.clone()).next().is_none()
             && !self.loading.unavailable.borrow().contains_key(&block)
-            && !self.erasures.holds(FileName::Block(block))
             && self.unwritten_tails.iter().all(|tail| tail.block != block)
     }
 

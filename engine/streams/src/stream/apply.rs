@@ -213,7 +213,7 @@ impl<B: BlockStorage> Stream<B> {
                             batch.remove_ranges((&mut cursor.removed_ranges, step), contents, ctx)?;
                         }
                         if let CommandV1::DeleteMessage(deletion) = command {
-                            deletion.await_reads(step, contents.store_mut())?;
+                            contents.store().await_index_of(deletion.seq, step)?;
                         }
                         consumer_commands::pin_reads(command, step, contents)?;
                     }

@@ -14,7 +14,7 @@ use crate::api::{
 use crate::backup::{iter_messages, propose_entries};
 use crate::retention::{Contents, Loading, Needed};
 use crate::sourcing::Sourcing;
-use crate::store::{BlockStorage, Step, Store, Unfinished};
+use crate::store::{BlockStorage, Step, Unfinished};
 
 /// A purge whose response waits for its removals.
 #[derive(Debug, Clone, Copy)]
@@ -41,14 +41,6 @@ impl Purge {
 }
 
 impl DeleteMessage {
-    /// Fails while something that `apply` reads is being loaded.
-    pub(super) fn await_reads(&self, step: Step, store: &mut Store<impl BlockStorage>) -> Result<(), Unfinished> {
-        if !self.no_erase {
-            store.await_message(self.seq, step)?;
-        }
-        store.await_index_of(self.seq, step)
-    }
-
     fn apply(
         &self,
         contents: &mut Contents<impl BlockStorage>,

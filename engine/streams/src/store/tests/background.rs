@@ -16,6 +16,7 @@ pub(super) struct SlowDisk {
     rewrite: Option<Rewrite>,
     rewritten: Option<Rewrite>,
     cold: Vec<FileName>,
+    pub(super) erases_slowly: bool,
     requested: RefCell<Vec<FileName>>,
 }
 
@@ -32,6 +33,9 @@ impl BlockStorage for SlowDisk {
     }
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
         self.disk.read(name, offset, buffer)
+    }
+    fn erases_slowly(&self, _name: FileName) -> bool {
+        self.erases_slowly
     }
     fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
         self.disk.cache.resident(name).ok_or(StorageError::Missing)?;

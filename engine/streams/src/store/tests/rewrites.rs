@@ -83,6 +83,68 @@ fn message_erased_during_a_rewrite_is_in_no_file_afterwards() {
     }
 }
 
+fn compressed_store() -> Store<SlowDisk> {
+    let mut store = store_with(0);
+    store.set_compression(true);
+    (1..=100).for_each(|seq| _ = store.append(seq, b"a.x", b"", if seq == 2 { SECRET } else { b"0123456789" }));
+    checkpoint(&mut store);
+    store.rewrite_all();
+    assert!(store.compressed.contains(&0) && has_secret(&store.blocks.disk.cache));
+    store
+}
+
+#[test]
+fn rewrite_erases_in_a_compressed_block_once_no_checkpoint_has_the_message() {
+    let mut store = compressed_store();
+    store.erase(2);
+    checkpoint(&mut store);
+    assert_eq!(store.start_checkpoint(b"any"), None);
+    assert!(!store.start_rewrite(false));
+    store.finish_checkpoint(true);
+    checkpoint(&mut store);
+    assert!(has_secret(&store.blocks.disk.cache), "a background checkpoint leaves the block to a rewrite");
+    assert!(store.start_rewrite(false));
+    store.erase(3);
+    store.blocks.perform_rewrite();
+    assert_eq!(store.message(1).unwrap().unwrap().payload, b"0123456789");
+    assert_eq!(store.finish_rewrite(true), Some(Ok(())));
+    assert!(store.is_erasing() && !has_secret(&store.blocks.disk.on_disk));
+    (0..2).for_each(|_| checkpoint(&mut store));
+    store.rewrite_all();
+    assert_eq!((store.is_erasing(), recover(&store.blocks.disk.on_disk).1), (false, 98));
+}
+
+#[test]
+fn block_that_is_purged_during_its_erasure_does_not_come_back() {
+    let mut store = compressed_store();
+    store.erase(2);
+    (0..2).for_each(|_| checkpoint(&mut store));
+    assert!(store.start_rewrite(false));
+    store.clear();
+    (0..4).for_each(|_| checkpoint(&mut store));
+    assert_eq!(store.finish_rewrite(true), Some(Ok(())));
+    checkpoint(&mut store);
+    assert_eq!((store.is_erasing(), store.blocks.list().unwrap().len()), (false, 2));
+}
+
+#[test]
+fn slow_erasures_are_spread_over_checkpoints_and_the_oldest_goes_first() {
+    let mut store = store_with(0);
+    store.blocks.erases_slowly = true;
+    (1..=400).for_each(|seq| _ = store.append(seq, b"a.x", b"", if seq == 300 { SECRET } else { b"0123456789" }));
+    store.erase(300);
+    checkpoint(&mut store);
+    let firsts: Vec<u64> = store.segments.iter().take(7).map(|segment| segment.first).collect();
+    firsts.into_iter().for_each(|seq| _ = store.erase(seq).unwrap());
+    (0..2).for_each(|_| checkpoint(&mut store));
+    assert!(!has_secret(&store.blocks.disk.on_disk));
+    for _ in 0..4 {
+        assert!(store.is_erasing());
+        checkpoint(&mut store);
+    }
+    assert!(!store.is_erasing());
+}
+
 #[test]
 fn result_for_a_purged_stream_is_deleted() {
     for mut store in [thinned_store(), store_with(100)] {
