@@ -120,6 +120,8 @@ _ERROR_CODES: Final[Mapping[Cause, tuple[ErrorCode, ...]]] = {
         ErrorCode.ROLLUP_FAILED,
     ),
 }
+BEING_PURGED: Final = "the account is being purged"
+"""Part of the description of an error that has the code for a missing leader."""
 _ERROR_CAUSES: Final[Mapping[int, Cause]] = {code: cause for cause, codes in _ERROR_CODES.items() for code in codes}
 
 
@@ -129,4 +131,6 @@ def find_error_cause(err_code: int, description: str) -> Cause:
         return "client_error"  # clients use that limit as a lock
     if err_code == ErrorCode.STORE_FAILED and description.startswith(("maximum ", "message too large")):
         return "stream_full" if description.startswith("maximum ") else "message_too_large"
+    if err_code == ErrorCode.UNAVAILABLE and BEING_PURGED in description:
+        return "client_error"
     return _ERROR_CAUSES.get(err_code, "client_error")

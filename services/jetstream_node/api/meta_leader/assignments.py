@@ -30,6 +30,7 @@ from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.source_validation import check_origins
 from services.jetstream_node.streams.sources import list_sources
 from services.shared.engine.operations import META
+from services.shared.system.causes import BEING_PURGED
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import REPLACEMENT_FORMAT
@@ -52,7 +53,7 @@ class Creation(NamedTuple):
 def check_not_purging(account: Account) -> None:
     """Refuse a new stream during a purge. An old one might source from it, answer its gets or send it dead letters."""
     if account.purged_below:
-        raise unavailable(f"the account is being purged and has {len(account.streams)} stream(s) left, so try again")
+        raise unavailable(f"{BEING_PURGED} and has {len(account.streams)} stream(s) left, so try again")
 
 
 class StreamAssigner:

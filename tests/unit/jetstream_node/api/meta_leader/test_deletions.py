@@ -12,6 +12,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Account, Registry
+from services.shared.system.causes import find_error_cause
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.stored_formats import PURGES_FORMAT
 
@@ -152,8 +153,9 @@ async def test_no_stream_is_created_beside_those_of_a_purge(nursery, autojump_cl
     with pytest.raises(ApiError, match=refusal):
         await node.assigner.commit_create(node.a, entries.CreateStream("A", StreamConfig(name="NEW"), ""))
     assert trio.current_time() == 0
-    with pytest.raises(ApiError, match=refusal):
+    with pytest.raises(ApiError, match=refusal) as raised:
         await node.purger.wait_until_purged(node.a)
+    assert find_error_cause(raised.value.err_code, raised.value.description) == "client_error"
     assert trio.current_time() == WAIT_S
     nursery.start_soon(node.purger.run)
     node.purger.resume()
