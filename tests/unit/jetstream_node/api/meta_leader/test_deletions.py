@@ -8,6 +8,7 @@ from services.jetstream_node.api.meta_leader.account_purge import WAIT_S, Accoun
 from services.jetstream_node.api.meta_leader.assignment_lock import HOLDERS_MAX, Mode
 from services.jetstream_node.api.meta_leader.assignments import StreamAssigner
 from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.config import StreamConfig
 from services.jetstream_node.schema.errors import ApiError
@@ -26,6 +27,7 @@ class Node:
         self.failing, self.may_commit, self.may_remove = failing, trio.Event(), trio.Event()
         self.a, self.b = (Account(name, ord(name), is_system=False, limits=None) for name in "AB")
         self.machine, self.registry = MetaStateMachine(), Registry({each.number: each for each in (self.a, self.b)})
+        self.signals = GroupSignals()
         self.apply(entries.Barrier(store_format=store_format))
         for account in "AB":
             for number in range(COUNT):
@@ -40,6 +42,7 @@ class Node:
         if change := self.machine.apply(self.machine.applied + 1, entry):
             self.registry.apply(change)
         self.registry.set_purges(self.machine.purges)
+        self.signals.notify(0)
 
     def add(self, account, name, restorer=0):
         self.apply(entries.CreateStream(account, StreamConfig(name=name), "", restorer=restorer))
@@ -49,6 +52,7 @@ class Node:
 
     def warn(self, text, about=None):
         self.lines.append(f"WRN {text}")
+        self.signals.notify(0)
 
     def is_leader(self, group):
         return True
@@ -64,9 +68,7 @@ class Node:
         self.apply(entry)
 
     async def wait_for(self, condition, *, timeout_s):
-        with trio.move_on_after(timeout_s):
-            while not condition():
-                await trio.sleep(0.01)
+        await self.signals.wait_for(0, condition, timeout_s=timeout_s)
 
     async def wait_removed(self, group, hosts):
         await self.may_remove.wait()
