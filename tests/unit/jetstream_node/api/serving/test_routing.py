@@ -22,7 +22,7 @@ LOCAL, PEER = 1, 2
 
 def make_info_call(stream, *, is_sole: bool):
     endpoint, args = ApiDispatcher(ENDPOINTS).find(["STREAM", "INFO", "S"])
-    return Mock(account=Mock(streams={"S": stream}), endpoint=endpoint, args=args, is_sole=is_sole)
+    return Mock(account=Mock(find_stream={"S": stream}.get), endpoint=endpoint, args=args, is_sole=is_sole)
 
 
 @pytest.mark.parametrize(
