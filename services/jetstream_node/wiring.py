@@ -27,6 +27,7 @@ from services.jetstream_node.api.serving.endpoint_table import ENDPOINTS, Handle
 from services.jetstream_node.api.serving.engine_reads import EngineReads
 from services.jetstream_node.api.serving.routing import RequestRouter
 from services.jetstream_node.api.serving.server import ApiServer
+from services.jetstream_node.api.serving.terms import RequestTerms
 from services.jetstream_node.backup.aborted_restores import RestoreWatch
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.cluster.account_loading import AccountLoading
@@ -334,6 +335,7 @@ def build_api(core: Core) -> Api:
         log,
         reads=core.reads,
         claims=core.claims,
+        terms=RequestTerms(store, core.leaders, core.transfers),
         backup_access=access,
     )
     return Api(

@@ -200,11 +200,16 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.await_forwarding(watch));
     }
 
-    /// Sends an API request on to the leader of a group.
-    fn forward_request(&self, py: Python<'_>, group_key: u64, request: In<Message>) {
+    /// Tells the router that has asked for a receipt that its request is finished.
+    fn send_receipt(&self, py: Python<'_>, receipt: u64) {
+        self.submit(py, move |engine, _| engine.send_receipt(receipt));
+    }
+
+    /// Sends an API request on to the leader of a group, which then confirms its `receipt` unless that is 0.
+    fn forward_request(&self, py: Python<'_>, group_key: u64, request: In<Message>, receipt: u64) {
         self.submit(py, move |engine, _| {
             let Message { account, subject, payload, reply, headers } = &request.0;
-            engine.forward_request(group_key, *account, &Record { tag: 0, subject, reply, headers, payload });
+            engine.forward_request(group_key, *account, &Record { tag: 0, subject, reply, headers, payload }, receipt);
         });
     }
 

@@ -102,6 +102,8 @@ class Claims:
             self._suspended.discard(group)
         elif group == META:
             self.offer(META)
+        elif group in self._claims:
+            self.update(group)  # a request runs only in the term of the claim that it has followed
 
     def on_deleted(self, group: int) -> None:
         """Stop this node's router from waiting for the leader of a deleted stream."""
@@ -140,9 +142,13 @@ class Claims:
             with trio.move_on_after(CONFIRM_TIMEOUT_S):
                 await self._interest.wait_confirmed(self._worker.await_forwarding)
 
-    def forward(self, group: int, request: Message) -> None:
-        """Send an API request to the leader of a group, as soon as it has one."""
-        self._worker.forward_request(self._key(group), request)
+    def forward(self, group: int, request: Message, *, receipt: int) -> None:
+        """Send an API request to the leader of a group, as soon as it has one. That node sends the `receipt`."""
+        self._worker.forward_request(self._key(group), request, receipt)
+
+    def send_receipt(self, receipt: int) -> None:
+        """Let a router go on with the messages that a finished request's client has sent after it."""
+        self._worker.send_receipt(receipt)
 
     def review(self) -> None:
         """Follow the state of the other nodes. Call after each announcement, including this node's own."""

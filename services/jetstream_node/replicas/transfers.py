@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 import trio
 
@@ -13,15 +14,23 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.claims import Claims
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.operations import META, CompleteTransfer, TransferLeadership
+from services.shared.engine.operations import META, CompleteTransfer, ConfirmLeadership, TransferLeadership
 from services.shared.process.ticks import wait_for_tick
 
 ACK_GRACE_S: Final = 0.05
 """Without claims, clients get this long to ack the messages that have been delivered."""
 REQUESTS_TIMEOUT_S: Final = 0.3
 """How long a transfer waits for the API requests that this node has accepted."""
+HANDOVER_S: Final = 4.0
+"""How long after a quorum has last confirmed a leader that node may still forward the changes of its term."""
 INTERVAL_S: Final = 1.0
+
+
+class _Handover(NamedTuple):
+    term: int
+    deadline: float
 
 
 class _Transfer:
@@ -41,6 +50,8 @@ class LeaderTransfers:
         self._claims = claims
         self._lifecycle = lifecycle
         self._preparing: dict[int, _Transfer] = {}
+        self._handovers: dict[int, _Handover] = {}
+        """The oldest is first. An entry outlives the replica, because earlier requests may still be queued."""
         self._yielded: frozenset[int] = frozenset()
 
     async def run(
@@ -71,12 +82,30 @@ class LeaderTransfers:
             transfer = self._preparing[group] = _Transfer()
             self._nursery.start_soon(self._prepare, group, transfer)
         else:
+            self._handovers.pop(group, None)
             self._leaders.end_transfer(group)
             self._resume(group)
 
     def on_leader_change(self, group: int) -> None:
         if not self._leaders.is_leader(group):
             self._cancel(group)
+
+    def handed_over_term(self, group: int) -> int | None:
+        """Return the term that this node is ending with a transfer, or has just ended so."""
+        handover = self._handovers.get(group)
+        return handover.term if handover and trio.current_time() < handover.deadline else None
+
+    async def _record_handover(self, group: int, recorded: trio.Event) -> None:
+        """A leader that has been replaced without knowing it can begin a transfer too, so a quorum must confirm it."""
+        now, handovers = trio.current_time(), self._handovers
+        handover = _Handover(self._leaders.term(group), now + HANDOVER_S)
+        with suppress(ApiError):
+            await self._store.operate(ConfirmLeadership(group))
+            handovers.pop(group, None)
+            while handovers and handovers[oldest := next(iter(handovers))].deadline < now:
+                del handovers[oldest]
+            handovers[group] = handover
+        recorded.set()
 
     def _cancel(self, group: int) -> None:
         if (transfer := self._preparing.pop(group, None)) is not None:
@@ -93,7 +122,9 @@ class LeaderTransfers:
             # The servers that follow no claims now answer "no responders", after which clients try again.
             self._lifecycle.drain(group)
             transfer.input_stopped.set()
+            self._nursery.start_soon(self._record_handover, group, recorded := trio.Event())
             with trio.move_on_after(REQUESTS_TIMEOUT_S):
+                await recorded.wait()
                 await self._wait_requests(group)
             await trio.lowlevel.checkpoint_if_cancelled()
             self._leaders.begin_transfer(group)

@@ -18,7 +18,7 @@ from services.jetstream_node.meta.formats import check_consumer_format
 from services.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.config import StreamConsumerLimits, count_consumer_replicas
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.errors import ApiError, unavailable
 from services.jetstream_node.schema.info import StreamInfo
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
@@ -92,8 +92,15 @@ class RpcHandlers:
                 )
         return infos
 
+    def _check_restoring(self, group: int) -> None:
+        """Every node gets each call, so one that was paused may lead the finished stream when it reads an old one."""
+        if (assignment := self._meta.machine.by_group.get(group)) is not None and not assignment.restorer:
+            raise unavailable("the restore that this request belongs to has ended")
+
     async def execute(self, group: int, call: messages.Rpc[Any], data: bytes = b"") -> Any:
         """Execute a call for a group that this node leads. Raise ApiError on failure."""
+        if call.is_restore_step:
+            self._check_restoring(group)
         match call:
             case messages.Commit(entry):
                 await self._meta.commit(entry)

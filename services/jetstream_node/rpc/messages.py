@@ -33,6 +33,8 @@ class Rpc(Struct, Generic[T], frozen=True, omit_defaults=True):
     is_retryable: ClassVar[bool] = True
     needs_serving: ClassVar[bool] = True
     """False for the calls of a restore, which precede serving clients, and for those that concern only the Raft group."""
+    is_restore_step: ClassVar[bool] = False
+    """The call changes a stream, and is valid only until the stream's restore ends."""
     may_take_long: ClassVar[bool] = False
     """The caller waits for as long as the leader says that it is busy."""
 
@@ -123,6 +125,7 @@ class RestoreConsumer(Rpc[object], frozen=True, tag="order"):
 
     is_retryable = False
     needs_serving = False
+    is_restore_step = True
     may_take_long = True
 
     step: Inline[RestoreStep]
@@ -133,6 +136,7 @@ class LoadMessages(Rpc[LoadResult], frozen=True, tag="restore"):
 
     is_retryable = False
     needs_serving = False
+    is_restore_step = True
     may_take_long = True
 
 
@@ -140,6 +144,7 @@ class MarkEmptied(Rpc[object], frozen=True, tag="emptied"):
     """Have a restored stream without messages report first sequence 1, as after a purge."""
 
     needs_serving = False
+    is_restore_step = True
 
 
 class Commit(Rpc[Committed], frozen=True, tag="commit"):

@@ -7,6 +7,7 @@ import json
 import random
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from contextvars import ContextVar
 from functools import partial
 from typing import Final, TypeAlias, TypeVar, cast
 
@@ -51,6 +52,8 @@ from services.shared.wire.base62 import short_hash
 from services.shared.wire.go_json.encoding import to_json
 
 EVENTS_MAX: Final = 512
+BEFORE_PROPOSAL: Final[ContextVar[Callable[[int], None]]] = ContextVar("before proposal", default=lambda group: None)
+"""Gets the group of each entry that the current task is about to propose, and may raise ApiError."""
 
 T = TypeVar("T")
 NodeEvent: TypeAlias = MetaSnapshotReceived | RoleChanged | TransferChanged | MembershipChanged | IncidentReported
@@ -165,6 +168,7 @@ class WorkerClient:
             data = json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}, separators=(",", ":"))
             self._worker.operate(ProposeMeta(data.encode()), request_id)
 
+        BEFORE_PROPOSAL.get()(operations.META)
         return cast("AssignmentChange | None", await self._request(send, is_deferred=True))
 
     def report_checkpoint(self, index: int, state: str) -> None:
@@ -191,6 +195,7 @@ class WorkerClient:
 
     async def execute(self, group: int, command: Command[T]) -> T:
         """Execute a command on a stream that this node leads."""
+        BEFORE_PROPOSAL.get()(group)
         return cast("T", await self._request(partial(self._worker.command, group, command), is_deferred=True))
 
     async def query(self, group: int, query: Query[T]) -> T:

@@ -475,8 +475,10 @@ class StreamWorker:
         """Tells this node's router that a group will not be claimed again."""
     def await_forwarding(self, watch: int) -> None:
         """Has `watch` report interest once no message waits in this node's router."""
-    def forward_request(self, group_key: int, request: Message) -> None:
-        """Sends an API request on to the leader of a group."""
+    def send_receipt(self, receipt: int) -> None:
+        """Tells the router that has asked for a receipt that its request is finished."""
+    def forward_request(self, group_key: int, request: Message, receipt: int) -> None:
+        """Sends an API request on to the leader of a group, which then confirms its `receipt` unless that is 0."""
     def stop(self) -> None:
         """Checkpoints the largest changed streams (ADR-0042) and stops the thread."""
 

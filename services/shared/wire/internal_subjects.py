@@ -58,8 +58,11 @@ ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
 
 
 def claim_queue(group_key: int, *, term: int, node: int, is_replicated: bool) -> str:
-    """Return the queue name of a leader's claims. Such interest receives nothing, and only routers learn of it."""
-    return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}"
+    """Return the queue name of a leader's claims. Such interest receives nothing, and only routers learn of it.
+
+    The last token says that the node sends receipts.
+    """
+    return f"{CLUSTER_PREFIX}CLAIM.{group_key}.{term}.{node}.{'R' if is_replicated else 'U'}.C"
 
 
 def silent_node(node: int) -> str:

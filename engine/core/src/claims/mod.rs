@@ -3,15 +3,18 @@
 //! A leader claims its stream's subjects. When it hands over, or its connection ends, each router turns those claims
 //! into a suspension: placeholders keep the interest, and the messages wait until the next leader's claims arrive.
 
+mod delays;
 mod flushes;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use self::delays::Delays;
 pub(crate) use self::flushes::{FlushRequest, Flushes};
-use self::waiting::WaitQueue;
-pub(crate) use self::waiting::{Admitted, WaitingMessage};
-use crate::protocol::claim::{Claim, GroupKey, Mark};
+pub(crate) use self::waiting::{Admitted, Ready, WaitingMessage};
+use self::waiting::{Leaders, Senders, WaitQueue};
+use crate::collections::hash::Rng;
+use crate::protocol::claim::{Claim, GroupKey, Mark, Receipt};
 use crate::protocol::ConnKind;
 
 /// How long a suspended group keeps its interest without a leader.
@@ -37,6 +40,8 @@ pub(crate) struct Suspension {
     /// The placeholder subscriptions of the accounts in which the next claim is still to arrive.
     placeholders: BTreeMap<u32, Vec<u32>>,
     awaits_api_claim: bool,
+    /// The first of the next claims has arrived.
+    has_successor: bool,
 }
 
 #[derive(Debug)]
@@ -79,6 +84,8 @@ struct Group {
     api_subject: Option<Box<[u8]>>,
     /// The holder of the latest claim, which may have been suspended since.
     latest: Option<Holder>,
+    /// When the first claim of its term arrived.
+    term_start_ns: u64,
     suspension: Option<Box<Suspension>>,
     /// The stream was deleted, so a suspension that arrives before this time is late.
     deleted_until_ns: Option<u64>,
@@ -89,6 +96,31 @@ impl Group {
     fn is_settled(&self) -> bool {
         self.suspension.is_none() && self.deleted_until_ns.is_none() && self.waiting.is_empty()
     }
+
+    /// Returns the leader that can take a waiting message.
+    fn leader_for(&self, message: &WaitingMessage) -> Option<Holder> {
+        let suspension = self.suspension.as_deref();
+        let is_claimed = |each: &Suspension| each.has_successor && !each.placeholders.contains_key(&message.account);
+        match message.mark {
+            Mark::Ask { .. } => self.api.newest().filter(|_| suspension.is_none_or(|each| !each.awaits_api_claim)),
+            _ => self.latest.filter(|_| !self.subs.is_empty() && suspension.is_none_or(is_claimed)),
+        }
+    }
+}
+
+struct KnownLeaders<'a> {
+    groups: &'a HashMap<GroupKey, Group>,
+    rng: &'a mut Rng,
+}
+
+impl Leaders for KnownLeaders<'_> {
+    fn leader_for(&self, message: &WaitingMessage) -> Option<Holder> {
+        self.groups.get(&message.mark.addressee()?)?.leader_for(message)
+    }
+
+    fn new_receipt(&mut self) -> Receipt {
+        Receipt::new(self.rng.next_u64())
+    }
 }
 
 /// Where the API requests of a group go.
@@ -98,13 +130,24 @@ pub(crate) enum Leader {
     Awaited(GroupKey),
 }
 
+impl Leader {
+    pub(crate) fn group(self) -> GroupKey {
+        match self {
+            Self::Behind(holder) => holder.claim.group,
+            Self::Awaited(group) => group,
+        }
+    }
+}
+
 /// What the caller must do after the table has changed.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// To be removed.
     pub placeholders: Vec<u32>,
-    /// To be forwarded or refused, in this order.
+    /// These will not reach their leader.
     pub messages: Vec<WaitingMessage>,
+    /// To be passed to `take_ready`.
+    pub groups: Vec<GroupKey>,
 }
 
 /// The claims that a router knows of.
@@ -114,7 +157,8 @@ pub(crate) struct Claims {
     by_api_subject: HashMap<Box<[u8]>, Vec<GroupKey>>,
     /// The groups that have a timeout.
     unsettled: BTreeSet<GroupKey>,
-    waiting_bytes: usize,
+    senders: Senders,
+    delays: Delays,
     poll_ns: u64,
 }
 
@@ -124,7 +168,14 @@ fn api_key(account: u32, subject: &[u8]) -> Box<[u8]> {
 
 impl Claims {
     /// Records a claim in `accounts`, of which the first is its own. `api_subject` is set if it claims API requests.
-    pub(crate) fn add(&mut self, sub: u32, holder: Holder, accounts: &[u32], api_subject: Option<&[u8]>) -> Released {
+    pub(crate) fn add(
+        &mut self,
+        sub: u32,
+        holder: Holder,
+        accounts: &[u32],
+        api_subject: Option<&[u8]>,
+        now_ns: u64,
+    ) -> Released {
         let key = holder.claim.group;
         let group = self.groups.entry(key).or_default();
         group.subs.insert(sub);
@@ -140,7 +191,10 @@ impl Claims {
         if group.latest.is_some_and(is_outdated) {
             return released;
         }
-        group.latest = Some(holder);
+        if group.latest.replace(holder).is_none_or(|earlier| earlier.claim.term < holder.claim.term) {
+            group.term_start_ns = now_ns;
+            self.delays.on_term_change();
+        }
         // The leader of a stream that has been scaled down to one replica claims only API requests.
         let is_claimed = |account: &u32| accounts.contains(account) || !holder.claim.is_replicated;
         if let Some(suspension) = &mut group.suspension {
@@ -149,12 +203,14 @@ impl Claims {
                 !is_claimed(account)
             });
             suspension.awaits_api_claim &= api_subject.is_none();
+            suspension.has_successor = true;
             group.suspension.take_if(|suspension| suspension.placeholders.is_empty() && !suspension.awaits_api_claim);
         }
-        released.messages = group.waiting.take(&mut self.waiting_bytes, |message| match message.mark {
-            Mark::Ask(_) => api_subject.is_some(),
-            _ => is_claimed(&message.account),
-        });
+        released.groups.push(key);
+        // A request that updates or deletes a stream waits among that stream's messages.
+        if key.is_meta() {
+            released.groups.extend(&self.unsettled);
+        }
         released
     }
 
@@ -200,8 +256,10 @@ impl Claims {
         let awaits_api_claim = group.api.holders().any(|holder| holder.slot == former.slot)
             || earlier.as_ref().is_some_and(|earlier| earlier.awaits_api_claim);
         let placeholders = earlier.map(|earlier| earlier.placeholders).unwrap_or_default();
-        group.suspension = Some(Box::new(Suspension { former, until_ns: None, placeholders, awaits_api_claim }));
+        group.suspension =
+            Some(Box::new(Suspension { former, until_ns: None, placeholders, awaits_api_claim, has_successor: false }));
         self.unsettled.insert(key);
+        self.delays.on_term_change();
         true
     }
 
@@ -242,10 +300,72 @@ impl Claims {
         found.max_by_key(|(key, leader)| (key.number(), matches!(leader, Leader::Behind(_)))).map(|(_, leader)| leader)
     }
 
-    /// Adds a message to those that wait for the group in its mark.
+    /// Returns the group that claims, or has last claimed, API requests on this subject.
+    pub(crate) fn group_for(&self, account: u32, subject: &[u8]) -> Option<GroupKey> {
+        self.by_api_subject.get(&api_key(account, subject))?.iter().copied().max_by_key(|key| key.number())
+    }
+
+    /// Adds a message to a group's queue.
     pub(crate) fn enqueue(&mut self, key: GroupKey, message: WaitingMessage) -> Admitted {
         self.unsettled.insert(key);
-        self.groups.entry(key).or_default().waiting.push(&mut self.waiting_bytes, message)
+        self.groups.entry(key).or_default().waiting.push(key, &mut self.senders, message)
+    }
+
+    /// Takes the messages of a group that have waited too long. A router that has been paused may still have some.
+    pub(crate) fn take_expired(&mut self, key: GroupKey, now_ns: u64) -> Vec<WaitingMessage> {
+        let Some(group) = self.groups.get_mut(&key) else { return Vec::new() };
+        group.waiting.take_expired(key, &mut self.senders, now_ns)
+    }
+
+    /// Takes the messages of a group that can go to their leaders now.
+    pub(crate) fn take_ready(&mut self, key: GroupKey, rng: &mut Rng, now_ns: u64) -> Vec<Ready> {
+        let Some(mut queue) = self.groups.get_mut(&key).map(|group| std::mem::take(&mut group.waiting)) else {
+            return Vec::new();
+        };
+        let ready = queue.take_ready(key, &mut self.senders, &mut KnownLeaders { groups: &self.groups, rng }, now_ns);
+        self.groups.entry(key).or_default().waiting = queue;
+        ready
+    }
+
+    /// Returns the group whose messages have waited for this receipt, if any.
+    pub(crate) fn confirm(&mut self, receipt: Receipt) -> Option<GroupKey> {
+        self.senders.confirm(receipt)
+    }
+
+    /// Returns whether a connection has a waiting message or an unconfirmed change for the group, or for any group.
+    #[inline]
+    pub(crate) fn has_outstanding(&self, cid: u64, key: Option<GroupKey>) -> bool {
+        !self.senders.is_empty() && self.senders.has_outstanding(cid, key)
+    }
+
+    /// Returns whether a connection's next message for a group must wait for an earlier change.
+    pub(crate) fn has_change(&self, cid: u64, key: GroupKey) -> bool {
+        self.senders.has_change(cid, key)
+    }
+
+    /// Call before each connection's input. `probed_ns` is the time of its unanswered PING, or 0.
+    #[inline]
+    pub(crate) fn on_input(&mut self, slot: u32, probed_ns: u64, now_ns: u64) {
+        self.delays.on_running(!self.groups.is_empty(), now_ns);
+        self.delays.on_input(slot, probed_ns, now_ns);
+    }
+
+    /// Call at each tick. Returns true if the other servers are to get a PING.
+    pub(crate) fn on_tick(&mut self, now_ns: u64) -> bool {
+        self.delays.on_running(!self.groups.is_empty(), now_ns);
+        self.delays.take_probe(now_ns)
+    }
+
+    /// Returns whether the input that is being processed may be older than a message may get while it waits.
+    #[inline]
+    pub(crate) fn is_late(&self, slot: u32) -> bool {
+        self.delays.is_late(slot)
+    }
+
+    /// Returns whether that input is late, and may have been meant for an earlier term of a group.
+    pub(crate) fn is_for_earlier_term(&self, slot: u32, key: GroupKey) -> bool {
+        let led = self.groups.get(&key).filter(|group| group.suspension.is_none() && !group.subs.is_empty());
+        self.delays.may_precede(slot, led.map_or(u64::MAX, |group| group.term_start_ns))
     }
 
     /// Stops waiting for the group of a deleted stream.
@@ -254,25 +374,31 @@ impl Claims {
         group.deleted_until_ns = Some(now_ns + SUSPENSION_NS);
         self.unsettled.insert(key);
         let placeholders = group.suspension.take().into_iter().flat_map(|each| each.placeholders.into_values());
-        let messages = group.waiting.take(&mut self.waiting_bytes, |_| true);
-        Released { placeholders: placeholders.flatten().collect(), messages }
+        let messages = group.waiting.take_own(key, &mut self.senders);
+        Released { placeholders: placeholders.flatten().collect(), messages, groups: vec![key] }
     }
 
     /// Returns whether a message waits, or may still have to wait for a successor of this node's jetstream_node.
     pub(crate) fn has_unforwarded(&self) -> bool {
         let is_local = |suspension: &Suspension| suspension.former.kind == ConnKind::JetStream;
         let mut groups = self.unsettled.iter().filter_map(|key| self.groups.get(key));
-        self.waiting_bytes > 0 || groups.any(|group| group.suspension.as_deref().is_some_and(is_local))
+        self.senders.has_waiting() || groups.any(|group| group.suspension.as_deref().is_some_and(is_local))
     }
 
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        (!self.unsettled.is_empty()).then_some(self.poll_ns)
+        self.poll_due_ns().into_iter().chain(self.delays.next_due_ns(!self.groups.is_empty())).min()
+    }
+
+    /// Returns when `expire` must run.
+    pub(crate) fn poll_due_ns(&self) -> Option<u64> {
+        (!self.unsettled.is_empty() || !self.senders.is_empty()).then_some(self.poll_ns)
     }
 
     /// Ends the suspensions, and takes the messages, that have waited too long.
     pub(crate) fn expire(&mut self, now_ns: u64) -> Released {
         self.poll_ns = now_ns + POLL_NS;
         let (mut expired, mut settled) = (Released::default(), Vec::new());
+        expired.groups = self.senders.expire(now_ns);
         for key in &self.unsettled {
             let Some(group) = self.groups.get_mut(key) else { continue };
             let has_ended = |each: &mut Box<Suspension>| *each.until_ns.get_or_insert(now_ns + SUSPENSION_NS) <= now_ns;
@@ -281,7 +407,11 @@ impl Claims {
                 group.latest = group.api.newest();
             }
             group.deleted_until_ns.take_if(|until_ns| *until_ns <= now_ns);
-            expired.messages.extend(group.waiting.take_expired(&mut self.waiting_bytes, now_ns));
+            let messages = group.waiting.take_expired(*key, &mut self.senders, now_ns);
+            // Later messages may have waited only for these.
+            let was_blocking = !messages.is_empty() && (group.suspension.is_none() || group.waiting.has_foreign(*key));
+            expired.groups.extend(was_blocking.then_some(*key));
+            expired.messages.extend(messages);
             settled.extend(group.is_settled().then_some(*key));
         }
         settled.into_iter().for_each(|key| self.tidy(key));

@@ -209,7 +209,15 @@ impl Connections {
             conn.rtt_at_ns = now_ns;
             conn.ping_sent_ns = 0;
         }
-        conn.pings_out = 0;
+        (conn.pings_out, conn.probed_ns) = (0, 0);
+    }
+
+    /// Pings a server, unless it has yet to answer the last such PING. This one does not count towards `ping_max`.
+    pub(crate) fn probe(&mut self, slot: u32, now_ns: u64) {
+        if let Some(conn) = self.slots.get_mut(slot).filter(|conn| conn.probed_ns == 0 && conn.is_authenticated()) {
+            conn.probed_ns = now_ns;
+            self.send(slot, b"PING\r\n");
+        }
     }
 
     /// Replaces a connection's ping interval and overrides, and reschedules its timer.

@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use crate::protocol::client::Publish;
 use crate::subjects::subject::is_valid_literal;
 
-const CREATE_PREFIX: &[u8] = b"$JS.API.STREAM.CREATE.";
+pub(super) const CREATE_PREFIX: &[u8] = b"$JS.API.STREAM.CREATE.";
 /// A request without a receiver waits until this long after its client's last creation.
 const WAIT_NS: u64 = 100_000_000;
 const POLL_NS: u64 = 2_000_000;

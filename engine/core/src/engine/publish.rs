@@ -230,7 +230,10 @@ impl Engine {
         if matched.audited && requester.is_none() && !router.is_jetstream_node() {
             return self.dispatch_api_request(local, message, match_id);
         }
-        let is_claimed = requester.is_some() || !matched.awaited.is_empty() || may_have_marks(message.queue_filter);
+        let is_claimed = requester.is_some()
+            || !matched.awaited.is_empty()
+            || may_have_marks(message.queue_filter)
+            || claims.may_be_out_of_turn(message);
         if is_claimed && claims.marks.is_none() && !router.is_jetstream_node() {
             return self.dispatch_claimed(local, message, match_id, requester);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::engine::Engine;
 use crate::monitoring::Backlog;
-use crate::protocol::claim::{GroupKey, Mark};
+use crate::protocol::claim::{GroupKey, Mark, Receipt};
 use crate::role_link::api_interest::{LOCAL_API_PREFIX, WATCH_SUBJECT};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::publish_group;
@@ -125,9 +125,15 @@ impl Engine {
         self.router.control_claims(&mut self.conns, ClaimControl::AwaitForwarding { id: watch })
     }
 
-    /// Sends an API request on to the leader of a group.
-    pub fn forward_request(&mut self, group_key: u64, account: u32, request: &Record<'_>) {
-        self.router.forward(&mut self.conns, &self.accounts, account, request, Mark::Ask(GroupKey(group_key)))
+    /// Sends an API request on to the leader of a group, which then confirms its `receipt` unless that is 0.
+    pub fn forward_request(&mut self, group_key: u64, account: u32, request: &Record<'_>, receipt: u64) {
+        let mark = Mark::Ask { group: GroupKey(group_key), term: 0, receipt: Receipt::from_id(receipt) };
+        self.router.forward(&mut self.conns, &self.accounts, account, request, mark)
+    }
+
+    /// Tells the router that has asked for a receipt that its request is finished.
+    pub fn send_receipt(&mut self, receipt: u64) {
+        self.router.control_claims(&mut self.conns, ClaimControl::Done { id: receipt })
     }
 
     /// Throttles and rejects API requests. `queued` returns the deliveries of an account that have left `events` and

@@ -20,13 +20,17 @@ impl GroupKey {
         self.0 as u32
     }
 
+    pub(crate) fn is_meta(self) -> bool {
+        self.number() == 0
+    }
+
     /// Returns the key of another group of the same meta group.
     pub(crate) fn with_number(self, number: u32) -> Self {
         Self(self.0 >> 32 << 32 | u64::from(number))
     }
 }
 
-/// `$NF.CLAIM.<group key>.<term>.<node>.<R or U>`: this node leads the group, and serves the subject.
+/// `$NF.CLAIM.<group key>.<term>.<node>.<R or U>.C`: this node leads the group, and serves the subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub group: GroupKey,
@@ -34,13 +38,38 @@ pub(crate) struct Claim {
     pub node: u32,
     /// Another node can take over, so it is worth waiting for one.
     pub is_replicated: bool,
+    /// The node confirms the requests that have a [`Receipt`]. The claims of release 1.1.0 lack the final `C`.
+    pub sends_receipts: bool,
 }
 
 impl Claim {
     pub(crate) fn parse(queue: &[u8]) -> Option<Self> {
         let mut tokens = tokens(queue)?;
         let (group, term, node) = (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?, tokens.next()?);
-        Some(Self { group: GroupKey(group), term, node: node.parse().ok()?, is_replicated: tokens.next()? == "R" })
+        let (is_replicated, sends_receipts) = (tokens.next()? == "R", tokens.next() == Some("C"));
+        Some(Self { group: GroupKey(group), term, node: node.parse().ok()?, is_replicated, sends_receipts })
+    }
+}
+
+/// The ID with which a leader confirms that it has finished a request, in a `CTL DONE` line to all routers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Receipt(u64);
+
+impl Receipt {
+    /// The two highest bits tell a receipt from the ID of a flush.
+    const KIND: u64 = 1 << 62;
+
+    pub(crate) fn new(random: u64) -> Self {
+        Self(Self::KIND | random >> 2)
+    }
+
+    /// Returns `None` for any other ID.
+    pub(crate) fn from_id(id: u64) -> Option<Self> {
+        (id >> 62 << 62 == Self::KIND).then_some(Self(id))
+    }
+
+    pub(crate) fn id(self) -> u64 {
+        self.0
     }
 }
 
@@ -52,12 +81,33 @@ pub(crate) enum Mark {
     /// This copy is for everyone but the group's stream.
     Not(GroupKey),
     /// This copy of an API request is only for the group's leader, which executes it.
-    Ask(GroupKey),
+    Ask {
+        group: GroupKey,
+        /// The term of the claim that the copy has followed. It is 0 before that, and from a router of release 1.1.0.
+        term: u64,
+        receipt: Option<Receipt>,
+    },
     /// This copy of an API request is only for subscribers.
     Asked,
 }
 
 impl Mark {
+    pub(crate) fn ask(group: GroupKey) -> Self {
+        Self::Ask { group, term: 0, receipt: None }
+    }
+
+    pub(crate) fn is_ask(self) -> bool {
+        matches!(self, Self::Ask { .. })
+    }
+
+    /// Returns the mark of a copy that follows this claim.
+    pub(crate) fn following(self, claim: Claim) -> Self {
+        match self {
+            Self::Ask { receipt, .. } => Self::Ask { group: claim.group, term: claim.term, receipt },
+            other => other,
+        }
+    }
+
     /// Returns the marks in a message's queue list.
     pub(crate) fn all_in(queues: &[u8]) -> impl Iterator<Item = Self> + '_ {
         queues.split(|&byte| byte == b' ').filter_map(Self::parse)
@@ -65,19 +115,25 @@ impl Mark {
 
     fn parse(name: &[u8]) -> Option<Self> {
         let mut tokens = tokens(name)?;
-        let kind = match tokens.next()? {
-            "FOR" => Self::For,
-            "NOT" => Self::Not,
-            "ASK" => Self::Ask,
-            other => return (other == "ASKED").then_some(Self::Asked),
-        };
-        Some(kind(GroupKey(tokens.next()?.parse().ok()?)))
+        let kind = tokens.next()?;
+        let mut number = || tokens.next()?.parse().ok();
+        Some(match kind {
+            "FOR" => Self::For(GroupKey(number()?)),
+            "NOT" => Self::Not(GroupKey(number()?)),
+            "ASK" => Self::Ask {
+                group: GroupKey(number()?),
+                term: number().unwrap_or(0),
+                receipt: number().and_then(Receipt::from_id),
+            },
+            "ASKED" => Self::Asked,
+            _ => return None,
+        })
     }
 
     /// Returns the group whose leader is the only receiver of the copy.
     pub(crate) fn addressee(self) -> Option<GroupKey> {
         match self {
-            Self::For(group) | Self::Ask(group) => Some(group),
+            Self::For(group) | Self::Ask { group, .. } => Some(group),
             Self::Not(_) | Self::Asked => None,
         }
     }
@@ -88,7 +144,9 @@ impl fmt::Display for Mark {
         match self {
             Self::For(group) => write!(out, "{PREFIX}FOR.{}", group.0),
             Self::Not(group) => write!(out, "{PREFIX}NOT.{}", group.0),
-            Self::Ask(group) => write!(out, "{PREFIX}ASK.{}", group.0),
+            Self::Ask { group, term, receipt } => {
+                write!(out, "{PREFIX}ASK.{}.{term}.{}", group.0, receipt.map_or(0, Receipt::id))
+            }
             Self::Asked => write!(out, "{PREFIX}ASKED"),
         }
     }
@@ -123,16 +181,19 @@ mod tests {
     #[test]
     fn marks_are_found_among_queue_groups() {
         let group = GroupKey(7 << 32 | 9);
-        let marks = [Mark::For(group), Mark::Not(group), Mark::Ask(group), Mark::Asked];
+        let waited = Mark::Ask { group, term: 3, receipt: Some(Receipt::new(u64::MAX)) };
+        let marks = [Mark::For(group), Mark::Not(group), Mark::ask(group), waited, Mark::Asked];
         let list = format!("workers {} $NF.CLAIM.FOR.x", marks.map(|mark| mark.to_string()).join(" "));
         assert!(may_have_marks(Some(list.as_bytes())) && !may_have_marks(Some(b"a_long_queue_name")));
         assert_eq!(Mark::all_in(list.as_bytes()).collect::<Vec<_>>(), marks);
+        assert_eq!(Mark::parse(b"$NF.CLAIM.ASK.9"), Some(Mark::ask(GroupKey(9))));
     }
 
     #[test]
-    fn claim_has_four_fields() {
-        let claim = Claim { group: GroupKey(5), term: 2, node: 3, is_replicated: true };
+    fn claim_has_at_least_four_fields() {
+        let claim = Claim { group: GroupKey(5), term: 2, node: 3, is_replicated: true, sends_receipts: false };
         assert_eq!(Claim::parse(b"$NF.CLAIM.5.2.3.R"), Some(claim));
+        assert_eq!(Claim::parse(b"$NF.CLAIM.5.2.3.R.C"), Some(Claim { sends_receipts: true, ..claim }));
         for other in ["$NF.CLAIM.5.2.3", "$NF.CLAIM.FOR.5", "$NF.THROTTLE", "$NF.CLAIM.5.2.99999999999.R"] {
             assert_eq!(Claim::parse(other.as_bytes()), None);
         }

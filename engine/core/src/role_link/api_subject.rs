@@ -28,6 +28,10 @@ pub struct ApiSubject<'a> {
     pub target: ApiTarget<'a>,
     /// The stream's name. Empty unless the stream's leader answers.
     pub stream: &'a [u8],
+    /// The stream that the meta leader creates, updates or deletes. Otherwise it is empty.
+    pub assigned_stream: &'a [u8],
+    /// False for the requests that are known to change nothing.
+    pub is_change: bool,
 }
 
 impl<'a> ApiSubject<'a> {
@@ -37,7 +41,8 @@ impl<'a> ApiSubject<'a> {
         let after_domain = || rest.get(memchr::memchr(b'.', rest)?..)?.strip_prefix(b".API.");
         let request = rest.strip_prefix(b"API.").or_else(after_domain)?;
         let mut tokens = request.splitn(5, |&byte| byte == b'.');
-        let (target, stream): (_, &[u8]) = match std::array::from_fn(|_| tokens.next()) {
+        let tokens: [_; 5] = std::array::from_fn(|_| tokens.next());
+        let (target, stream): (_, &[u8]) = match tokens {
             [Some(b"STREAM"), Some(b"INFO"), Some(stream), None, _] => (ApiTarget::StreamInfo, stream),
             [Some(b"STREAM"), Some(b"MSG"), Some(b"GET"), Some(stream), None] => (ApiTarget::MessageGet, stream),
             [Some(b"CONSUMER"), Some(b"INFO"), Some(stream), Some(name), None] => {
@@ -55,7 +60,13 @@ impl<'a> ApiSubject<'a> {
             }
             _ => (ApiTarget::Other, b""),
         };
-        Some(Self { prefix: subject.get(..subject.len() - request.len())?, target, stream })
+        let assigned_stream: &[u8] = match tokens {
+            [Some(b"STREAM"), Some(b"CREATE" | b"UPDATE" | b"DELETE"), Some(stream), None, _] => stream,
+            _ => b"",
+        };
+        let is_change = matches!(target, ApiTarget::Stream | ApiTarget::EveryNode | ApiTarget::Other)
+            && !matches!(tokens[1], Some(b"NAMES" | b"LIST" | b"SNAPSHOT" | b"EXPORT" | b"PLAN"));
+        Some(Self { prefix: subject.get(..subject.len() - request.len())?, target, stream, assigned_stream, is_change })
     }
 }
 
@@ -81,8 +92,16 @@ mod tests {
             ("STREAM.LIST", ApiTarget::Account, ""),
         ] {
             for prefix in ["$JS.API.", "$JS.hub.API."] {
-                let expected = ApiSubject { prefix: prefix.as_bytes(), target, stream: stream.as_bytes() };
-                assert_eq!(ApiSubject::parse(format!("{prefix}{request}").as_bytes()), Some(expected));
+                let subject = format!("{prefix}{request}");
+                let parsed = ApiSubject::parse(subject.as_bytes()).unwrap();
+                assert_eq!(
+                    (parsed.prefix, parsed.target, parsed.stream),
+                    (prefix.as_bytes(), target, stream.as_bytes())
+                );
+                let is_read = ["INFO", "GET", "LIST"].iter().any(|verb| request.contains(verb));
+                let is_malformed = ["STREAM.INFO.S.x", "CONSUMER.INFO.S"].contains(&request);
+                assert_eq!(parsed.is_change, !is_read || is_malformed, "{request}");
+                assert_eq!(parsed.assigned_stream == b"S", request == "STREAM.DELETE.S");
             }
         }
         assert_eq!(ApiSubject::parse(b"$JS.EVENT.ADVISORY.API"), None);

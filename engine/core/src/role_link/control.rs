@@ -105,7 +105,7 @@ pub(crate) enum ClaimControl {
     End { group: GroupKey },
     /// To the router: confirm when no message waits for a leader any more.
     AwaitForwarding { id: u64 },
-    /// The confirmation.
+    /// The confirmation. With the ID of a receipt, it comes from a leader, and routers pass it on like `Suspend`.
     Done { id: u64 },
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Three routers form a cluster. A fourth is behind a gateway and a fifth is a leafnode. Each has one client.
 
+mod order;
+
 use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::protocol::errors::CloseReason;
@@ -30,6 +32,8 @@ struct Network {
     now_ns: u64,
     last_cid: u64,
     term: u64,
+    /// Nothing is delivered to or from this router.
+    cut_off: Option<usize>,
 }
 
 impl Network {
@@ -44,8 +48,16 @@ impl Network {
             engine
         };
         let routers = (0..ROUTERS).map(router).collect();
-        let mut net =
-            Self { routers, clients: vec![], links: vec![], wires: vec![], now_ns: SECOND, last_cid: 0, term: 0 };
+        let mut net = Self {
+            routers,
+            clients: vec![],
+            links: vec![],
+            wires: vec![],
+            now_ns: SECOND,
+            last_cid: 0,
+            term: 0,
+            cut_off: None,
+        };
         for at in 0..ROUTERS {
             let client = net.open_own(at, ConnKind::Client);
             net.clients.push(client);
@@ -118,8 +130,9 @@ impl Network {
     /// Delivers what is on one of the busy wires. Returns false if all are idle.
     fn deliver(&mut self, choice: usize) -> bool {
         self.collect(&[]);
-        let mut busy: Vec<_> =
-            self.wires.iter_mut().filter(|wire| wire.to.is_some() && !wire.bytes.is_empty()).collect();
+        let is_open =
+            |wire: &Wire| wire.to.is_some_and(|to| self.cut_off.is_none_or(|at| at != to.0 && at != wire.from.0));
+        let mut busy: Vec<_> = self.wires.iter_mut().filter(|wire| is_open(wire) && !wire.bytes.is_empty()).collect();
         let count = busy.len().max(1);
         let Some(wire) = busy.get_mut(choice % count) else { return false };
         let (to, text) = (wire.to.unwrap(), String::from_utf8(std::mem::take(&mut wire.bytes)).unwrap());
@@ -132,9 +145,17 @@ impl Network {
     }
 
     fn pass(&mut self, time_ns: u64) {
-        self.now_ns += time_ns;
-        self.routers.iter_mut().for_each(|router| router.tick(self.now_ns));
-        self.settle();
+        self.pass_without(None, time_ns)
+    }
+
+    /// Runs the timers at least once a second, except those of the `paused` router.
+    fn pass_without(&mut self, paused: Option<usize>, time_ns: u64) {
+        let end_ns = self.now_ns + time_ns;
+        while self.now_ns < end_ns {
+            self.now_ns = end_ns.min(self.now_ns + SECOND);
+            (0..ROUTERS).filter(|&at| Some(at) != paused).for_each(|at| self.routers[at].tick(self.now_ns));
+            self.settle();
+        }
     }
 
     fn read(&mut self, end: End) -> String {

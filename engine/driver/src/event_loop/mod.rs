@@ -598,6 +598,8 @@ impl EventLoop {
         let mut stall = false;
         let mut throttled = Throttled::default();
         self.backpressure.begin();
+        // The process may have been paused since the start of the batch, and the engine must know that this input is old.
+        self.read_clock();
         // Buffered input must not be processed while a control plane decision is pending.
         while at < input.len() && !self.engine.conn(slot).is_some_and(|conn| conn.paused()) {
             let fed = self.engine.feed(slot, input, at, self.now_ns);

@@ -81,5 +81,5 @@ def _refuse(system: Account, event: Delivery, error: ApiError) -> ApiCall:
     def fail(request: Request) -> BackupAccounts:
         raise error
 
-    endpoint = ApiEndpoint(ENDPOINT, "account_backup", lambda _: fail, is_system=True, handler=fail)
+    endpoint = ApiEndpoint(ENDPOINT, "account_backup", lambda _: fail, is_system=True, is_read=True, handler=fail)
     return ApiCall(system, endpoint, (), event)

@@ -18,6 +18,7 @@ from services.jetstream_node.api.handlers.request import (
     WithHeaders,
 )
 from services.jetstream_node.api.handlers.responses import Failure, encode_typed
+from services.jetstream_node.api.serving.addressee import ADDRESSEE_LINE, Addressee
 from services.jetstream_node.api.serving.endpoint_table import ApiEndpoint
 from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.decoding import is_empty
@@ -48,6 +49,10 @@ class ApiCall(Struct):
     group: int = META
     """The group whose leader had to answer when the request arrived."""
     is_granted: bool = False
+    addressee: Addressee | None = None
+    """The leader to which a change belongs. A request that every node gets has none."""
+    receipt: int = 0
+    """Unless this is 0, a router waits for it when the request is finished."""
 
     @property
     def is_sole(self) -> bool:
@@ -62,7 +67,7 @@ class ApiCall(Struct):
         """Return the request for another node, or None if it goes round in circles."""
         event = self.event
         forwards = int(found[1]) if (found := _FORWARDS.search(event.headers)) else 0
-        lines = _FORWARDS.sub(b"", event.headers).removesuffix(b"\r\n") or b"NATS/1.0\r\n"
+        lines = _FORWARDS.sub(b"", ADDRESSEE_LINE.sub(b"", event.headers)).removesuffix(b"\r\n") or b"NATS/1.0\r\n"
         headers = b"%sNatsfleet-Forwards: %d\r\n\r\n" % (lines, forwards + 1)
         return (
             Message(event.account, event.subject, event.payload, event.reply, headers)

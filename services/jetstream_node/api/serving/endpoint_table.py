@@ -75,6 +75,8 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
     """The request counts against `info_queue_limit` instead of `request_queue_limit`."""
     is_mutation: bool = False
     """The request modifies a stream or a consumer, and waits for earlier requests that modify the same."""
+    is_read: bool = False
+    """The request changes nothing, although it is no info request."""
     names_consumer: bool = False
     """The token after the stream's name, if there is one, is the name of a consumer."""
     body_names_consumer: bool = False
@@ -105,6 +107,11 @@ class ApiEndpoint(Struct, frozen=True, eq=False):
         """Return the endpoint with its handler."""
         handler = self.select(handlers)
         return replace(self, handler=handler, is_async=inspect.iscoroutinefunction(handler))
+
+    @property
+    def is_change(self) -> bool:
+        """Whether the request belongs to the term that it was sent to."""
+        return not (self.is_info or self.is_read or self.is_for_every_node)
 
     def accepts(self, args: tuple[str, ...]) -> bool:
         """Return whether the tokens after the pattern's literal prefix match its wildcards."""
@@ -141,6 +148,7 @@ ENDPOINTS: Final = (
         lambda h: h.plans.handle,
         backup_grant="restore",
         allows_missing_account=True,
+        is_read=True,
         is_counted=False,
     ),
     ApiEndpoint(
@@ -183,10 +191,15 @@ ENDPOINTS: Final = (
         error_fields=Purged(purged=0),
     ),
     _stream(
-        "STREAM.MSG.GET.*", "stream_msg_get", lambda h: h.streams.get_message, engine_read="message", is_counted=False
+        "STREAM.MSG.GET.*",
+        "stream_msg_get",
+        lambda h: h.streams.get_message,
+        is_read=True,
+        engine_read="message",
+        is_counted=False,
     ),
     _stream("STREAM.MSG.DELETE.*", "stream_msg_delete", lambda h: h.streams.delete_message, is_mutation=True),
-    _stream("STREAM.SNAPSHOT.*", "stream_snapshot", lambda h: h.backups.snapshot),
+    _stream("STREAM.SNAPSHOT.*", "stream_snapshot", lambda h: h.backups.snapshot, is_read=True),
     _stream(
         "STREAM.IMPORT.*",
         "stream_import",
@@ -200,6 +213,7 @@ ENDPOINTS: Final = (
         "stream_export",
         lambda h: h.exports.handle,
         backup_grant="read",
+        is_read=True,
         is_idempotent=True,
         is_counted=False,
     ),

@@ -77,6 +77,10 @@ class RequestRouter:
         """Release the requests that wait for this node to catch up with the meta log after startup."""
         self._caught_up.set()
 
+    @property
+    def is_caught_up(self) -> bool:
+        return self._caught_up.is_set()
+
     def group_of(self, call: ApiCall) -> int:
         """Return the group whose leader answers a request."""
         stream = _find_stream(call)

@@ -12,6 +12,7 @@ import trio
 from msgspec import Struct
 
 from services.jetstream_node.api.handlers.request import BatchHandler, SyncHandler, parse_requester_account
+from services.jetstream_node.api.serving.addressee import parse_routing
 from services.jetstream_node.api.serving.backup_access import BACKUP_TOKENS, BackupAccess
 from services.jetstream_node.api.serving.dispatcher import ApiCall, ApiDispatcher, Response, prepare_batch
 from services.jetstream_node.api.serving.endpoint_table import list_api_filters
@@ -20,16 +21,18 @@ from services.jetstream_node.api.serving.locks import LockScopes, StreamLock, St
 from services.jetstream_node.api.serving.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.serving.responses import ResponseSender
 from services.jetstream_node.api.serving.routing import RequestRouter, Route
+from services.jetstream_node.api.serving.terms import TERM_ENDED, RequestTerms
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.replicas.claims import Claims
-from services.jetstream_node.schema.errors import ApiError, as_api_error
+from services.jetstream_node.schema.errors import ApiError, as_api_error, unavailable
 from services.jetstream_node.streams.registry import Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
 from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
-from services.shared.engine.messages import REQUEST_TAG, Subscription
+from services.shared.engine.messages import REQUEST_TAG, SOLE_REQUEST_TAG, Subscription
 from services.shared.engine.native import StreamWorker
+from services.shared.engine.operations import META
 from services.shared.subjects.tokens import matches
 from services.shared.system.jetstream_status import ApiBacklog
 from services.shared.telemetry.boundary import report_internal_error
@@ -59,11 +62,13 @@ class ApiServer:
         *,
         reads: EngineReads,
         claims: Claims,
+        terms: RequestTerms,
         backup_access: BackupAccess,
     ) -> None:
         self._backup_access = backup_access
         self._reads = reads
         self._claims = claims
+        self._terms = terms
         self._dispatcher = dispatcher
         self._accounts = registry.accounts
         self._router = router
@@ -117,8 +122,12 @@ class ApiServer:
 
     def on_message(self, event: Delivery) -> None:
         """Handle a delivery that carries an API request. Call `flush` after a series of them."""
+        routing = parse_routing(event.headers if event.tag == SOLE_REQUEST_TAG else b"")
         if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
+            call.addressee, call.receipt = routing.addressee if call.endpoint.is_change else None, routing.receipt
             self._admit(call)
+        elif routing.receipt:
+            self._claims.send_receipt(routing.receipt)
 
     def on_rejected(self, event: Delivery) -> None:
         """Count and report the requests that the engine has rejected."""
@@ -151,9 +160,11 @@ class ApiServer:
 
     def _admit(self, call: ApiCall) -> None:
         account, endpoint, options = call.account, call.endpoint, self._settings.options
-        if self._router.route(call) is Route.ELSEWHERE:
-            if (response := self._leave(call)) is not None:
+        # Changes go on to another node only in `_execute`, where those of one stream keep their order.
+        if call.addressee is None and self._router.route(call) is Route.ELSEWHERE:
+            if (response := self._leave(call, self._router.group_of(call))) is not None:
                 self._responses.add(call, response, is_audited=False)
+            self._send_receipt(call)
             return
         if endpoint.is_account_info:
             self._reads.collect_counts()
@@ -163,19 +174,25 @@ class ApiServer:
         if self._queue(call).offer(call, size_bytes=call.size_bytes, limit=limit):
             return
         self._count_answered(call.group)
+        self._send_receipt(call)
         if call.is_sole or self._router.may_respond(call):
             self.overload.on_rejected(account.name)
             response = self._dispatcher.reject(account, endpoint, ApiError(ErrorCode.TOO_MANY_REQUESTS))
             self._responses.add(call, response, is_audited=False)
 
-    def _leave(self, call: ApiCall) -> Response | None:
-        """Leave a request to another node. Return the error response if it cannot get there."""
+    def _leave(self, call: ApiCall, group: int) -> Response | None:
+        """Leave a request to the leader of a group. Return the error response if it cannot get there."""
         if not call.is_sole:
             return None
         if (request := call.to_forwarded()) is None:
             return self._dispatcher.reject(call.account, call.endpoint, ApiError(ErrorCode.UNAVAILABLE))
-        self._claims.forward(self._router.group_of(call), request)
+        self._claims.forward(group, request, receipt=call.receipt)
+        call.receipt = 0
         return None
+
+    def _send_receipt(self, call: ApiCall) -> None:
+        if call.receipt:
+            self._claims.send_receipt(call.receipt)
 
     def _count_answered(self, group: int) -> None:
         self._in_flight[group] -= 1
@@ -286,6 +303,7 @@ class ApiServer:
     def _finish(self, call: ApiCall, response: Response | None) -> None:
         self._queue(call).finish(size_bytes=call.size_bytes)
         self._count_answered(call.group)
+        self._send_receipt(call)
         if response is not None:
             try:
                 self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
@@ -294,15 +312,41 @@ class ApiServer:
 
     async def _execute(self, call: ApiCall) -> Response | None:
         """Execute a request. Return None if this node should not respond."""
-        while await self._router.should_handle(call):
+        while not self._is_for_deleted_stream(call):
+            is_handled_here, group = await self._router.should_handle(call), self._router.group_of(call)
+            if self._is_for_deleted_stream(call):
+                break
+            if call.addressee is not None and not (is_handled_here and self._terms.is_current(call.addressee, group)):
+                await self._terms.check_may_pass_on(call.addressee)
+                if is_handled_here:
+                    call.addressee = self._terms.current(group)
+                    continue
+            if not is_handled_here:
+                return self._leave(call, group)
             call.attempts += 1
-            response = await self._dispatch(call)
+            response = await (self._dispatch_change(call, group) if call.endpoint.is_change else self._dispatch(call))
             failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
             may_retry = failed and call.endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
             # Try again only if a leadership transfer interrupted the request.
             if not (may_retry and self._router.is_transferring(call)):
                 return response
-        return self._leave(call)
+        return await self._answer_for_deleted(call)
+
+    def _is_for_deleted_stream(self, call: ApiCall) -> bool:
+        return call.addressee is not None and call.addressee.group not in (META, self._router.group_of(call))
+
+    async def _answer_for_deleted(self, call: ApiCall) -> Response | None:
+        """Answer a change that was sent to a stream which no longer exists. It must not reach a new one of that name."""
+        if not call.endpoint.is_stream_scoped or not self._router.is_caught_up or self._router.group_of(call) != META:
+            raise unavailable(TERM_ENDED)
+        return await self._dispatch(call)
+
+    async def _dispatch_change(self, call: ApiCall, group: int) -> Response | None:
+        addressee = self._terms.current(group)
+        if call.is_sole:
+            call.addressee = addressee
+        with self._terms.confine(addressee):
+            return await self._dispatch(call)
 
     async def _dispatch(self, call: ApiCall) -> Response | None:
         response = None

@@ -13,18 +13,21 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.replicas.reconciler import Reconciler
-from services.jetstream_node.replicas.transfers import ACK_GRACE_S, REQUESTS_TIMEOUT_S, LeaderTransfers
+from services.jetstream_node.replicas.transfers import ACK_GRACE_S, HANDOVER_S, REQUESTS_TIMEOUT_S, LeaderTransfers
 from services.jetstream_node.schema.config import StreamConfig
+from services.jetstream_node.schema.errors import ApiError
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.engine.operations import CompleteTransfer
+from services.shared.engine.operations import CompleteTransfer, ConfirmLeadership
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 
 ME, OTHER, GROUP = 1, 2, 7
 
 
-async def begin_transfer(nursery, *, is_claimed: bool = True, wait_requests=None):
+async def begin_transfer(nursery, *, is_claimed: bool = True, wait_requests=None, has_quorum: bool = True):
     parts, leaders = Mock(), LeaderTracker(ME)
     parts.claims.suspend = AsyncMock(return_value=is_claimed)
+    parts.store.operate = AsyncMock(side_effect=None if has_quorum else ApiError(ErrorCode.UNAVAILABLE))
     leaders.update(GROUP, ME, term=1)
     transfers = LeaderTransfers(parts.store, leaders, parts.claims, parts.lifecycle)
     await nursery.start(transfers.run, wait_requests or AsyncMock())
@@ -37,17 +40,29 @@ async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, 
     transfers, leaders, parts = await begin_transfer(nursery, is_claimed=is_claimed)
     await trio.sleep(delay_s + 0.001)
     completion = call.store.operate_nowait(CompleteTransfer(GROUP, forwards_pulls=is_claimed))
-    assert parts.mock_calls == [call.claims.suspend(GROUP), call.lifecycle.drain(GROUP), completion]
+    confirmation = call.store.operate(ConfirmLeadership(GROUP))
+    assert parts.mock_calls == [call.claims.suspend(GROUP), call.lifecycle.drain(GROUP), confirmation, completion]
     assert not leaders.is_serving_leader(GROUP)
     transfers.on_change(GROUP, is_active=False)
-    assert parts.mock_calls[3:] == [call.lifecycle.resume(GROUP), call.claims.resume(GROUP)]
+    assert parts.mock_calls[4:] == [call.lifecycle.resume(GROUP), call.claims.resume(GROUP)]
     assert leaders.is_serving_leader(GROUP)
+    assert transfers.handed_over_term(GROUP) is None
+
+
+@pytest.mark.parametrize(("has_quorum", "term"), [(True, 1), (False, None)])
+async def test_handover_counts_for_a_limited_time_if_a_quorum_confirms_it(nursery, autojump_clock, has_quorum, term):
+    transfers, leaders, _ = await begin_transfer(nursery, has_quorum=has_quorum)
+    await trio.sleep(HANDOVER_S * 0.9)
+    leaders.update(GROUP, OTHER, term=2)
+    assert transfers.handed_over_term(GROUP) == term
+    await trio.sleep(HANDOVER_S * 0.2)
+    assert transfers.handed_over_term(GROUP) is None
 
 
 async def test_transfer_waits_a_limited_time_for_accepted_requests(nursery, autojump_clock):
     _, leaders, parts = await begin_transfer(nursery, wait_requests=lambda group: trio.sleep_forever())
     await trio.sleep(REQUESTS_TIMEOUT_S * 0.9)
-    assert leaders.is_serving_leader(GROUP) and not parts.store.mock_calls
+    assert leaders.is_serving_leader(GROUP) and not parts.store.operate_nowait.called
     await trio.sleep(REQUESTS_TIMEOUT_S * 0.2)
     parts.store.operate_nowait.assert_called_once()
 
@@ -58,7 +73,7 @@ async def test_lost_leadership_ends_the_preparation(nursery, autojump_clock):
     leaders.update(GROUP, OTHER, term=2)
     transfers.on_leader_change(GROUP)
     await trio.sleep(2 * REQUESTS_TIMEOUT_S)
-    assert not parts.store.mock_calls
+    assert not parts.store.operate_nowait.called
 
 
 async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> None:

@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from services.jetstream_node.backup.consumers import PositionStep
-from services.jetstream_node.rpc.messages import MarkEmptied, RestoreConsumer
+from services.jetstream_node.rpc.handlers import RpcHandlers
+from services.jetstream_node.rpc.messages import LoadMessages, MarkEmptied, RestoreConsumer
 from services.jetstream_node.rpc.peer_rpc import SERIES_AT_ONCE, PeerRpc
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.errors import ApiError
@@ -107,3 +108,11 @@ async def test_consumers_are_restored_side_by_side_until_one_fails(autojump_cloc
         with pytest.raises(ApiError) as raised:
             await rpc.call_side_by_side(GROUP, plan(["invalid", *names]))
     assert (raised.value.err_code, trio.current_time()) == (ErrorCode.BAD_REQUEST, 5)
+
+
+@pytest.mark.parametrize("step", [MarkEmptied(), LoadMessages(), STEP], ids=lambda step: type(step).__name__)
+async def test_step_that_arrives_after_its_restore_changes_nothing(step):
+    store, meta = AsyncMock(), Mock(machine=Mock(by_group={GROUP: Mock(restorer=0)}))
+    with pytest.raises(ApiError, match="has ended"):
+        await RpcHandlers(Mock(by_group={}), store, meta, Mock(), Mock()).execute(GROUP, step)
+    assert not store.mock_calls

@@ -6,10 +6,11 @@
 
 use std::sync::LazyLock;
 
-use crate::claims::{Admitted, Holder, Leader, WaitingMessage};
+use crate::claims::{Admitted, Holder, Leader, Ready, WaitingMessage};
+use crate::engine::new_streams::CREATE_PREFIX;
 use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
-use crate::protocol::claim::{GroupKey, Mark, API_CLAIM_SUBJECT};
+use crate::protocol::claim::{Claim, GroupKey, Mark, API_CLAIM_SUBJECT};
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::requester_header::{with_requester, without_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::with_trace_disabled;
@@ -20,7 +21,9 @@ use crate::role_link::api_subject::{ApiSubject, ApiTarget};
 use crate::role_link::supercluster::{is_stream_request, shares_meta_group};
 use crate::routing::{add_peer, CopyMarks, Dispatcher};
 use crate::subjects::permissions::ReadScope;
-use crate::subjects::reserved::{is_api, is_delivery, is_direct_get, may_be_stream_output};
+use crate::subjects::reserved::{
+    is_api, is_audited, is_consumer_feedback, is_delivery, is_direct_get, may_be_stream_output,
+};
 use crate::subjects::sublist::MatchResult;
 
 const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
@@ -33,6 +36,8 @@ static PUBLISH_ERROR: LazyLock<String> =
 pub(super) enum Cause {
     NoLeader,
     TooManyWaiting,
+    /// It was meant for a term that has ended.
+    Late,
     /// The stream no longer takes its subject.
     NoReceiver,
 }
@@ -42,6 +47,11 @@ pub(super) struct Refusal {
     message: WaitingMessage,
     cause: Cause,
     now_ns: u64,
+}
+
+/// Returns the subject on which a stream's leader claims the API requests about it.
+fn api_claim_of(stream: &[u8]) -> Vec<u8> {
+    [API_CLAIM_SUBJECT, b".", stream].concat()
 }
 
 impl Engine {
@@ -87,32 +97,73 @@ impl Engine {
         };
         let is_sent = self.tracing.as_ref().is_none_or(|tracing| !tracing.trace_only);
         let matched = self.accounts.get(message.account).and_then(|account| account.match_cache.get(match_id));
-        let Some(matched) = matched.filter(|_| is_first && is_sent) else { return Vec::new() };
+        let Some(matched) = matched.filter(|_| is_sent) else { return Vec::new() };
         // A gateway also sends a copy to each other cluster.
         let is_from_gateway = message.from_kind.is_gateway();
         let must_wait = |group: &GroupKey| {
             let is_remote = self.claims.table.suspension(*group).is_some_and(|each| each.former.kind.is_gateway());
-            !(marks.contains(&Mark::Not(*group)) || is_from_gateway && is_remote)
+            is_first && !(is_from_gateway && is_remote)
         };
-        let waits = matched.awaited.iter().copied().filter(must_wait);
-        let mut leaders: Vec<_> = waits.map(|group| (Mark::For(group), Leader::Awaited(group))).collect();
+        // Other routers do not stand in for a leader that they would not pass the message to.
+        let is_on_the_way = |holder: &Holder| match message.from_kind {
+            ConnKind::GatewayIn => !holder.kind.is_gateway(),
+            _ => is_first || holder.kind == ConnKind::JetStream,
+        };
+        let mut groups: Vec<GroupKey> = matched.awaited.iter().copied().filter(must_wait).collect();
+        let mut leaders: Vec<_> = groups.iter().map(|&group| (Mark::For(group), Leader::Awaited(group))).collect();
+        for holder in self.claimants_out_of_turn(message).into_iter().filter(is_on_the_way) {
+            if !groups.contains(&holder.claim.group) {
+                groups.push(holder.claim.group);
+                leaders.push((Mark::For(holder.claim.group), Leader::Behind(holder)));
+            }
+        }
+        leaders.retain(|(mark, _)| mark.addressee().is_none_or(|group| !marks.contains(&Mark::Not(group))));
         let has_other_clusters = || self.gateways.outbound().iter().any(|&slot| shares_meta_group(&self.conns, slot));
         let is_request = requester.is_some_and(|requester| requester != SYSTEM_COPY) && !marks.contains(&Mark::Asked);
-        if is_request && !(is_from_gateway && has_other_clusters()) {
-            leaders.extend(self.api_leader(message, matched).map(|leader| match leader {
-                Leader::Behind(holder) => (Mark::Ask(holder.claim.group), leader),
-                Leader::Awaited(group) => (Mark::Ask(group), leader),
-            }));
+        let is_decided_here = is_first && !(is_from_gateway && has_other_clusters());
+        if is_request && (is_decided_here || self.claims.table.is_late(message.from)) {
+            let leader = self.api_leader(message, matched).filter(|leader| {
+                let is_reached = !matches!(leader, Leader::Behind(holder) if !is_on_the_way(holder));
+                is_decided_here || (is_reached && self.is_too_late(message, leader.group()))
+            });
+            leaders.extend(leader.map(|leader| (Mark::ask(leader.group()), leader)));
         }
         leaders
+    }
+
+    /// Returns the leaders whose streams take a message, but must not get it now or at all.
+    fn claimants_out_of_turn(&self, message: &Message<'_>) -> Vec<Holder> {
+        let account = self.accounts.get(message.account).filter(|_| self.claims.may_be_out_of_turn(message));
+        let (Some(account), mut holders) = (account, Vec::new()) else { return Vec::new() };
+        self.subs.for_each_match(account, message.subject, |_, sub| {
+            let claim = sub.queue.as_deref().filter(|_| !sub.subject.starts_with(API_CLAIM_SUBJECT));
+            let group = claim.and_then(Claim::parse).map(|claim| claim.group).filter(|&group| {
+                self.claims.table.has_change(message.from_cid, group) || self.is_too_late(message, group)
+            });
+            holders.extend(group.and_then(|group| self.claims.table.latest(group)));
+        });
+        holders.retain(|holder| self.follows_claims_of(holder));
+        holders
+    }
+
+    /// Returns whether a message changes a stream, and its client may have given up on it before the present term began.
+    ///
+    /// No client waits for a publish without a reply subject, or repeats it, so such a message is never too late.
+    fn is_too_late(&self, message: &Message<'_>, group: GroupKey) -> bool {
+        let is_change = || match is_api(message.subject) {
+            true => is_audited(message.subject) && ApiSubject::parse(message.subject).is_some_and(|api| api.is_change),
+            false => !may_be_stream_output(message.reply) && !is_consumer_feedback(message.subject),
+        };
+        self.claims.table.is_for_earlier_term(message.from, group) && is_change()
     }
 
     /// Returns the leader that answers a request. Without one, every jetstream_node gets it.
     fn api_leader(&self, message: &Message<'_>, matched: &MatchResult) -> Option<Leader> {
         let request = ApiSubject::parse(message.subject).filter(|request| request.prefix == LOCAL_API_PREFIX)?;
         let of_stream = || {
-            let subject = [API_CLAIM_SUBJECT, b".", request.stream].concat();
-            self.claims.table.leader_for(message.account, &subject, |holder| self.is_usable(holder))
+            self.claims
+                .table
+                .leader_for(message.account, &api_claim_of(request.stream), |holder| self.is_usable(holder))
         };
         let leader = match request.target {
             ApiTarget::EveryNode => None,
@@ -190,6 +241,10 @@ impl Engine {
         let Some((mark, group)) = marks.find_map(|mark| Some((mark, mark.addressee()?))) else { return false };
         let holder = match message.from_kind {
             // The sender has chosen this node, and a leader that hands over waits for such messages.
+            ConnKind::Route if self.is_too_late(message, group) => {
+                self.refuse(WaitingMessage::new(mark, message), Cause::Late, message.now_ns);
+                return true;
+            }
             ConnKind::Route => {
                 self.jetstream.slot().into_iter().for_each(|link| self.send_copy(message, mark, link));
                 return true;
@@ -210,16 +265,46 @@ impl Engine {
     }
 
     fn send_or_wait(&mut self, message: &Message<'_>, mark: Mark, leader: Leader) {
-        match leader {
-            Leader::Behind(holder) => match self.carrier(holder, message.account) {
-                Some(slot) => self.send_copy(message, mark, slot),
-                None => self.refuse(WaitingMessage::new(mark, message), Cause::NoLeader, message.now_ns),
-            },
-            Leader::Awaited(group) => match self.claims.table.enqueue(group, WaitingMessage::new(mark, message)) {
-                Admitted::Yes => {}
-                Admitted::Throttled => self.jetstream.throttle(&mut self.conns, message),
-                Admitted::No(refused) => self.refuse(refused, Cause::TooManyWaiting, message.now_ns),
-            },
+        if self.is_too_late(message, leader.group()) {
+            return self.refuse(WaitingMessage::new(mark, message), Cause::Late, message.now_ns);
+        }
+        let (queue, waiting) = match (leader, self.queue_to_join(message, leader)) {
+            (Leader::Behind(holder), None) => return self.send_to_leader(message, mark, holder),
+            (Leader::Behind(_), Some(queue)) => (queue, WaitingMessage::behind_others(mark, message)),
+            (Leader::Awaited(group), queue) => (queue.unwrap_or(group), WaitingMessage::new(mark, message)),
+        };
+        match self.claims.table.enqueue(queue, waiting) {
+            Admitted::Yes => {}
+            Admitted::Throttled => self.jetstream.throttle(&mut self.conns, message),
+            Admitted::No(refused) => self.refuse(refused, Cause::TooManyWaiting, message.now_ns),
+        }
+    }
+
+    /// Returns the group in whose queue a message must keep its place among the others of its connection, if any.
+    fn queue_to_join(&self, message: &Message<'_>, leader: Leader) -> Option<GroupKey> {
+        let (table, cid) = (&self.claims.table, message.from_cid);
+        let is_awaited = matches!(leader, Leader::Awaited(_));
+        if !is_awaited && !table.has_outstanding(cid, None) {
+            return None;
+        }
+        let request = ApiSubject::parse(message.subject).filter(|request| !request.assigned_stream.is_empty());
+        let of_stream =
+            request.and_then(|request| table.group_for(message.account, &api_claim_of(request.assigned_stream)));
+        match of_stream {
+            // Creating a stream that exists changes nothing, so the stream's messages need not wait for that.
+            Some(group) => {
+                let is_create = message.subject.starts_with(CREATE_PREFIX);
+                (table.has_outstanding(cid, Some(group)) || (is_awaited && !is_create)).then_some(group)
+            }
+            // The control plane itself orders the requests in the meta group's queue.
+            None => Some(leader.group()).filter(|&group| !group.is_meta() && table.has_change(cid, group)),
+        }
+    }
+
+    fn send_to_leader(&mut self, message: &Message<'_>, mark: Mark, holder: Holder) {
+        match self.carrier(holder, message.account) {
+            Some(slot) => self.send_copy(message, mark.following(holder.claim), slot),
+            None => self.refuse(WaitingMessage::new(mark, message), Cause::NoLeader, message.now_ns),
         }
     }
 
@@ -270,18 +355,30 @@ impl Engine {
         self.count_fan_out(message, &sent);
     }
 
-    pub(super) fn forward_waiting(&mut self, waiting: WaitingMessage, holder: Holder, now_ns: u64) {
-        // The gateway that sent it may have given the other cluster a copy too.
-        if !(waiting.is_from_gateway && holder.kind.is_gateway()) {
-            let send = |message: &Message<'_>| self.send_or_wait(message, waiting.mark, Leader::Behind(holder));
-            waiting.with_message(u32::MAX, now_ns, send);
+    /// Sends the messages in a group's queue whose turn has come.
+    pub(super) fn forward_waiting(&mut self, group: GroupKey, now_ns: u64) {
+        let expired = self.claims.table.take_expired(group, now_ns);
+        let ready = self.claims.table.take_ready(group, &mut self.rng, now_ns);
+        self.jetstream.release_publishers_if(!expired.is_empty() || !ready.is_empty());
+        expired.into_iter().for_each(|message| self.refuse(message, Cause::NoLeader, now_ns));
+        for Ready { message: waiting, leader } in ready {
+            // The gateway that sent it may have given the other cluster a copy too.
+            if !(waiting.is_from_gateway && leader.kind.is_gateway()) {
+                waiting.with_message(u32::MAX, now_ns, |message| self.send_to_leader(message, waiting.mark, leader));
+            }
         }
+        self.confirm_forwarding();
     }
 
-    pub(super) fn redirect_to_meta_leader(&mut self, waiting: WaitingMessage, now_ns: u64) {
-        match (waiting.mark, self.meta_leader()) {
-            (Mark::Ask(group), Some(leader)) => {
-                let send = |message: &Message<'_>| self.send_or_wait(message, Mark::Ask(group.with_number(0)), leader);
+    /// Passes on a message that has waited for a stream that is now deleted.
+    pub(super) fn redirect_from_deleted(&mut self, waiting: WaitingMessage, now_ns: u64) {
+        match (waiting.mark, self.jetstream.slot(), self.meta_leader()) {
+            // The meta leader could pass a change to a new stream of that name. This node knows of the deletion.
+            (mark, Some(link), _) if waiting.is_change => {
+                waiting.with_message(u32::MAX, now_ns, |message| self.send_copy(message, mark, link));
+            }
+            (Mark::Ask { .. }, _, Some(leader)) if !waiting.is_change => {
+                let send = |message: &Message<'_>| self.send_or_wait(message, Mark::ask(leader.group()), leader);
                 waiting.with_message(u32::MAX, now_ns, send);
             }
             _ => self.refuse(waiting, Cause::NoReceiver, now_ns),
@@ -299,12 +396,13 @@ impl Engine {
             let dropped = match cause {
                 Cause::NoLeader => "a message because its stream has no leader",
                 Cause::TooManyWaiting => "a message because too many wait for the leader of its stream",
+                Cause::Late => "a request that was delayed while the leader of its stream changed",
                 Cause::NoReceiver => "",
             };
             if cause != Cause::NoReceiver {
                 self.conns.count_refusal_in(message.account, RefusalCause::NoLeader, &message.subject);
             }
-            let is_request = matches!(message.mark, Mark::Ask(_));
+            let is_request = message.mark.is_ask();
             // Any response to an ack would confirm it.
             if may_be_stream_output(&message.reply) || (is_delivery(&message.subject) && cause != Cause::NoReceiver) {
                 if cause != Cause::NoReceiver {

@@ -4,12 +4,12 @@ mod delivery;
 
 use std::collections::BTreeMap;
 
-use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released, WaitingMessage};
+use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released};
 use crate::connections::{Admission, Sub};
 use crate::engine::gateways::LAST_FLUSH_ID;
 use crate::engine::Engine;
-use crate::protocol::claim::{Claim, GroupKey, API_CLAIM_SUBJECT};
-use crate::protocol::ConnKind;
+use crate::protocol::claim::{Claim, GroupKey, Receipt, API_CLAIM_SUBJECT};
+use crate::protocol::{ConnKind, Message};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::shares_meta_group;
 use crate::routing::CopyMarks;
@@ -21,6 +21,8 @@ pub(super) struct ClaimState {
     flushes: Flushes,
     /// Confirmed once this router has nothing left to forward.
     forwarding_request: Option<FlushRequest>,
+    /// The last flushes of replaced gateway connections. Each is confirmed once no message of its connection waits.
+    last_flushes: Vec<FlushRequest>,
     /// The owners of the placeholders for leaders in this cluster and in others. Their kinds decide who learns of them.
     owners: [Option<u32>; 2],
     /// Set while a message is dispatched whose copies have been decided.
@@ -33,6 +35,18 @@ impl ClaimState {
     #[inline]
     pub fn has_refusals(&self) -> bool {
         !self.refused.is_empty()
+    }
+
+    /// Returns false if a message is neither late nor behind others of its connection.
+    #[inline]
+    pub fn may_be_out_of_turn(&self, message: &Message<'_>) -> bool {
+        self.table.is_late(message.from) || self.table.has_outstanding(message.from_cid, None)
+    }
+
+    /// Call before each connection's input.
+    #[inline]
+    pub fn on_input(&mut self, slot: u32, probed_ns: u64, now_ns: u64) {
+        self.table.on_input(slot, probed_ns, now_ns)
     }
 
     pub fn next_due_ns(&self) -> Option<u64> {
@@ -49,11 +63,16 @@ impl Engine {
         };
         let accounts: Vec<u32> = self.claimed_filters(sub, holder).into_iter().map(|(account, _)| account).collect();
         let api_subject = Some(&*sub.subject).filter(|subject| subject.starts_with(API_CLAIM_SUBJECT));
-        let Released { placeholders, messages } = self.claims.table.add(sub_id, holder, &accounts, api_subject);
-        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
         let now_ns = self.conns.get(holder.slot).map_or(0, |conn| conn.last_in_ns);
+        let released = self.claims.table.add(sub_id, holder, &accounts, api_subject, now_ns);
+        self.apply_released(released, now_ns);
+    }
+
+    fn apply_released(&mut self, Released { placeholders, messages, groups }: Released, now_ns: u64) {
+        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
         self.jetstream.release_publishers_if(!messages.is_empty());
-        messages.into_iter().for_each(|message| self.forward_waiting(message, holder, now_ns));
+        messages.into_iter().for_each(|message| self.refuse(message, delivery::Cause::NoLeader, now_ns));
+        groups.into_iter().for_each(|group| self.forward_waiting(group, now_ns));
     }
 
     #[cold]
@@ -99,15 +118,19 @@ impl Engine {
         match control {
             ClaimControl::Done { id } if kind == ConnKind::Router => self.router.report_done(&mut self.conns, id),
             ClaimControl::Done { id: LAST_FLUSH_ID } => self.close_replaced_gateway(slot),
-            ClaimControl::Done { id } => {
-                let request = self.claims.flushes.confirm(id, slot);
-                request.into_iter().for_each(|request| self.confirm(request));
-            }
+            ClaimControl::Done { id } => match Receipt::from_id(id) {
+                Some(receipt) => self.handle_receipt(kind, receipt, now_ns),
+                None => self.claims.flushes.confirm(id, slot).into_iter().for_each(|request| self.confirm(request)),
+            },
             ClaimControl::Suspend { id, group } => {
                 let is_own = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.conn == slot);
                 let subs: Vec<u32> = self.claims.table.subs_of(group).filter(is_own).collect();
                 let request = (id != 0).then_some(FlushRequest { cid, id, flushes_routes: !subs.is_empty() });
                 self.suspend((slot, kind), group, subs, request);
+            }
+            ClaimControl::Flush { id: LAST_FLUSH_ID } => {
+                self.claims.last_flushes.push(FlushRequest { cid, id: LAST_FLUSH_ID, flushes_routes: true });
+                self.confirm_forwarding();
             }
             ClaimControl::Flush { id } => self.confirm(FlushRequest { cid, id, flushes_routes: kind.is_gateway() }),
             ClaimControl::End { group } => self.end_group(group, now_ns),
@@ -116,6 +139,19 @@ impl Engine {
                 self.confirm_forwarding();
             }
         }
+    }
+
+    fn handle_receipt(&mut self, from: ConnKind, receipt: Receipt, now_ns: u64) {
+        let line = ClaimControl::Done { id: receipt.id() }.encode();
+        self.next_routers(from).into_iter().for_each(|slot| self.conns.send(slot, &line));
+        self.claims.table.confirm(receipt).into_iter().for_each(|group| self.forward_waiting(group, now_ns));
+    }
+
+    /// Returns the routers that learn from this one of the claims that arrive on a connection of this kind.
+    fn next_routers(&self, from: ConnKind) -> Vec<u32> {
+        let routes = self.routes.peers().iter().filter(|_| from == ConnKind::JetStream);
+        let gateways = self.gateways.inbound().iter().filter(|_| !from.is_gateway());
+        routes.chain(gateways).copied().filter(|&slot| self.has_followed_claims(slot)).collect()
     }
 
     /// Suspends the claims of a connection that is closing or being replaced.
@@ -147,9 +183,7 @@ impl Engine {
         subs: Vec<u32>,
         request: Option<FlushRequest>,
     ) {
-        let routes = self.routes.peers().iter().filter(|_| from == ConnKind::JetStream);
-        let gateways = self.gateways.inbound().iter().filter(|_| !from.is_gateway());
-        let next: Vec<u32> = routes.chain(gateways).copied().filter(|&slot| self.has_followed_claims(slot)).collect();
+        let next = self.next_routers(from);
         let is_flushed = |&slot: &u32| slot != origin && self.has_followed_claims(slot);
         let outbound =
             self.gateways.outbound().iter().filter(|_| request.is_some_and(|request| request.flushes_routes));
@@ -204,25 +238,29 @@ impl Engine {
         if let Some(request) = self.claims.forwarding_request.take_if(|_| !self.claims.table.has_unforwarded()) {
             self.confirm(request);
         }
+        let ClaimState { table, last_flushes, .. } = &mut self.claims;
+        let forwarded: Vec<_> = last_flushes.extract_if(.., |flush| !table.has_outstanding(flush.cid, None)).collect();
+        forwarded.into_iter().for_each(|flush| self.confirm(flush));
     }
 
-    /// Stops waiting for the leader of a deleted stream. The meta leader answers the requests about it.
+    /// Stops waiting for the leader of a deleted stream.
     fn end_group(&mut self, group: GroupKey, now_ns: u64) {
-        let Released { placeholders, messages } = self.claims.table.end(group, now_ns);
-        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
-        self.jetstream.release_publishers_if(!messages.is_empty());
-        messages.into_iter().for_each(|message| self.redirect_to_meta_leader(message, now_ns));
+        let mut released = self.claims.table.end(group, now_ns);
+        self.jetstream.release_publishers_if(!released.messages.is_empty());
+        released.messages.drain(..).for_each(|message| self.redirect_from_deleted(message, now_ns));
+        self.apply_released(released, now_ns);
     }
 
     pub(super) fn tick_claims(&mut self, now_ns: u64) {
-        if self.claims.next_due_ns().is_none_or(|due_ns| now_ns < due_ns) {
+        if self.claims.table.on_tick(now_ns) {
+            let servers = self.routes.peers().iter().chain(self.gateways.inbound()).chain(self.leafnodes.slots());
+            servers.for_each(|&slot| self.conns.probe(slot, now_ns));
+        }
+        if self.claims.table.poll_due_ns().is_none_or(|due_ns| now_ns < due_ns) {
             return;
         }
-        let Released { placeholders, messages } = self.claims.table.expire(now_ns);
-        placeholders.into_iter().for_each(|placeholder| self.remove_sub(placeholder));
-        self.jetstream.release_publishers_if(!messages.is_empty());
-        let refuse = |message: WaitingMessage| self.refuse(message, delivery::Cause::NoLeader, now_ns);
-        messages.into_iter().for_each(refuse);
+        let released = self.claims.table.expire(now_ns);
+        self.apply_released(released, now_ns);
         self.confirm_forwarding();
         self.run_deferred();
     }

@@ -1,9 +1,11 @@
 //! Writes and obeys the marks that separate a leader's copy of a message from the other copies (ADR-0059).
 
 use crate::connections::Conn;
-use crate::protocol::claim::Mark;
+use crate::protocol::claim::{Mark, Receipt};
+use crate::protocol::trace_headers::set_header;
 use crate::protocol::Message;
 use crate::role_link::api_gate::REQUEST_TAG;
+use crate::role_link::api_subject::ApiSubject;
 use crate::role_link::stream_input::{DIRECT_GET, KIND_BITS};
 use crate::role_link::supercluster::DIRECT_GET_QUEUE;
 use crate::routing::dispatcher::{Dispatcher, FanOut};
@@ -41,6 +43,15 @@ impl Dispatcher<'_> {
     }
 }
 
+/// In a jetstream_node: returns the headers with which the control plane learns the mark of a change.
+pub(super) fn with_addressee(mark: Mark, subject: &[u8], headers: &[u8]) -> Option<Vec<u8>> {
+    let Mark::Ask { group, term, receipt } = mark else { return None };
+    ApiSubject::parse(subject).filter(|request| request.is_change)?;
+    let (value, mut block) = (format!("{} {term} {}", group.number(), receipt.map_or(0, Receipt::id)), Vec::new());
+    set_header(headers, b"Natsfleet-Addressee", value.as_bytes(), &mut block);
+    Some(block)
+}
+
 /// In a jetstream_node: whether the subscription with this tag gets a message that has this queue list.
 pub(super) fn admits(queues: &[u8], tag: u64) -> bool {
     let number = u32::try_from(tag).ok().map(|tag| tag >> KIND_BITS);
@@ -48,7 +59,7 @@ pub(super) fn admits(queues: &[u8], tag: u64) -> bool {
         // The member of the direct gets' queue group that was chosen may be a mirror.
         Mark::For(group) => number == Some(group.number()) || tag & ((1 << KIND_BITS) - 1) == u64::from(DIRECT_GET),
         Mark::Not(group) => number != Some(group.number()),
-        Mark::Ask(_) => tag == REQUEST_TAG,
+        Mark::Ask { .. } => tag == REQUEST_TAG,
         Mark::Asked => tag != REQUEST_TAG,
     })
 }

@@ -378,12 +378,13 @@ impl<'a> Dispatcher<'a> {
         }
         let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
         if tag == REQUEST_TAG && kind == ConnKind::Streams {
-            let is_sole = Mark::all_in(marks).any(|mark| matches!(mark, Mark::Ask(_)));
+            let ask = Mark::all_in(marks).find(|mark| mark.is_ask());
+            let addressed = ask.and_then(|mark| marks::with_addressee(mark, subject, &headers));
             let request = Record {
-                tag: if is_sole { SOLE_API_READ } else { API_READ },
+                tag: if ask.is_some() { SOLE_API_READ } else { API_READ },
                 subject,
                 reply,
-                headers: &headers,
+                headers: addressed.as_deref().unwrap_or(&headers),
                 payload,
             };
             return self.router.admit_api_request(account, &request, self.events);
