@@ -3,33 +3,15 @@
 import time
 from datetime import datetime
 
-import trio
-
 from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
 from tests.kit.eventually import eventually
-
-SHIM = r"""
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-/* The symlink LINK points to an offset in seconds, or to "=SECONDS" for a frozen clock. */
-int clock_gettime(clockid_t id, struct timespec *now) {
-    char text[32] = {0};
-    int result = syscall(SYS_clock_gettime, id, now);
-    if (id != CLOCK_REALTIME || readlink(LINK, text, sizeof text - 1) < 0) return result;
-    if (text[0] == '=') *now = (struct timespec){atol(text + 1), 0};
-    else now->tv_sec += atol(text);
-    return result;
-}
-"""
+from tests.kit.wall_clocks import WallClock
 
 
 async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
-    link, shim = fleet.folder / "clock", fleet.folder / "clock.so"
-    await trio.run_process(["cc", "-shared", "-fPIC", f'-DLINK="{link}"', "-xc", "-", "-o", shim], stdin=SHIM.encode())
-    cluster = OperatedCluster(fleet, options={"n1": {"more_environment": {"LD_PRELOAD": str(shim)}}}).start()
+    clock = WallClock(fleet.folder / "n1")
+    cluster = OperatedCluster(fleet, options={"n1": {"more_environment": clock.environment()}}).start()
     await cluster.seed(num_replicas=3, max_age=3 * 3600 * 10**9)
     async with cluster.client("n3") as js:
 
@@ -56,7 +38,9 @@ async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
 
         await js.create_consumer("ORDERS", "worker", deliver_policy="new")
         for offset, is_frozen in [(3600, False), (-3600, False), (-1800, True)] * cycles(1):
-            link.unlink(missing_ok=True)
-            link.symlink_to(f"={int(time.time()) + offset}" if is_frozen else str(offset))
+            if is_frozen:
+                clock.freeze(int(time.time()) + offset)
+            else:
+                clock.set_offset(offset)
             assert abs(await measure_offset("n1") - offset) < 60
             assert abs(await measure_offset("n2")) < 60

@@ -19,6 +19,7 @@ from tests.kit.power_loss import PowerLossSimulator
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import FREE_PORT, Server, ServerKind, start_server
 from tests.kit.slow_disks import SlowDisk
+from tests.kit.wall_clocks import WallClock
 
 FAST_PING_CONFIG = 'ping_interval: "500ms", ping_max: 2, '
 """Route ping settings that detect a partition quickly."""
@@ -58,6 +59,8 @@ class JetStreamCluster:
         """Power loss simulators, by node name."""
         self.disks: dict[str, SlowDisk] = {}
         """Controls for the latency of the stores, by node name."""
+        self.clocks: dict[str, WallClock] = {}
+        """Controls for the wall clocks, by node name."""
         self.builds: dict[str, Path] = {}
         """The virtual environment of another build, by node name. It applies from the node's next start."""
 
@@ -95,7 +98,7 @@ class JetStreamCluster:
         )
 
     def _environment(self, name: str) -> dict[str, str]:
-        simulator = self.power.get(name) or self.disks.get(name)
+        simulator = self.power.get(name) or self.disks.get(name) or self.clocks.get(name)
         return simulator.environment() if simulator is not None else {}
 
     async def start(self, *names: str) -> None:
@@ -219,6 +222,7 @@ async def jetstream_cluster(
     tags: dict[str, str] | None = None,
     power_may_fail: bool = False,
     disks_may_stall: bool = False,
+    clocks_may_step: bool = False,
     networks: NetworkNamespaces | None = None,
 ) -> AsyncIterator[JetStreamCluster]:
     """Run a JetStream cluster for the duration of the block."""
@@ -229,6 +233,8 @@ async def jetstream_cluster(
         cluster.power = {name: PowerLossSimulator(cluster.store(name)) for name in cluster.names}
     if disks_may_stall:
         cluster.disks = {name: SlowDisk(cluster.store(name)) for name in cluster.names}
+    if clocks_may_step:
+        cluster.clocks = {name: WallClock(cluster.store(name)) for name in cluster.names}
     try:
         await cluster.start(*cluster.names)
         await cluster.wait_ready()
@@ -243,8 +249,8 @@ async def jetstream_cluster(
 
 
 @asynccontextmanager
-async def partitionable_cluster(directory: Path, *, count: int = 3) -> AsyncIterator[JetStreamCluster]:
+async def partitionable_cluster(directory: Path, *, count: int = 3, **options: Any) -> AsyncIterator[JetStreamCluster]:
     """Run a cluster that can be partitioned through `networks`. Dead routes are detected within two seconds."""
     with network_namespaces(f"n{number}" for number in range(1, count + 1)) as networks:
-        async with jetstream_cluster(directory, count=count, networks=networks) as cluster:
+        async with jetstream_cluster(directory, count=count, networks=networks, **options) as cluster:
             yield cluster
