@@ -148,6 +148,7 @@ faults: check-test-prerequisites build tools wheel .tools/previous/.wheel .tools
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 3 --dist worksteal -m "long and not real" tests
 	$(BIN)/python -m pytest -q -n 2 -rP -o faulthandler_timeout=0 tests/operations/previous_release.py
 	$(BIN)/python -m tests.faults.planned
+	$(BIN)/python -m tests.faults.history --faults 500 --jobs 6
 	$(BIN)/python -m tests.differential.jetstream.restores --count 2000 --jobs 8
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --operator 1 --runs 10000
