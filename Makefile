@@ -4,8 +4,9 @@ SHELL := /bin/bash
 PYTHON ?= $(shell /usr/bin/python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 CYCLES ?= 3
-PREVIOUS_RELEASE := d21e9285977d33a0c9c77be6c5a69be3bd9e615b
-OLDEST_RELEASE := 862304726b57de6ade2c42478a5726d4c6ed8dd2
+PREVIOUS_RELEASE := 49a632c076219162e1b37c115bf505c4b886f4e7
+# Newest first, down to the oldest that upgrades node by node. tests/operations/previous_release.py reads both lines.
+OLDER_RELEASES := d21e9285977d33a0c9c77be6c5a69be3bd9e615b 862304726b57de6ade2c42478a5726d4c6ed8dd2
 # Not SECONDS, which bash reserves for its own timer.
 FUZZ_SECONDS ?= 300
 # The engine's Cargo profile (engine/Cargo.toml). `release` takes longer to build, and is for what is shipped
@@ -99,12 +100,11 @@ LICENSE-THIRD-PARTY: deploy/write_notices.py engine/Cargo.lock | check-prerequis
 
 wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for the container tests
 
-# The last release, and the oldest that upgrades node by node. They are built from the repository's history for `make faults`.
-.tools/previous/.wheel: RELEASE := $(PREVIOUS_RELEASE)
-.tools/oldest/.wheel: RELEASE := $(OLDEST_RELEASE)
-.tools/previous/.wheel .tools/oldest/.wheel: | $(VENV)/.builder
+# The earlier releases, which are built from the repository's history for `make faults`.
+RELEASE_WHEELS := $(patsubst %,.tools/releases/%/.wheel,$(PREVIOUS_RELEASE) $(OLDER_RELEASES))
+$(RELEASE_WHEELS): .tools/releases/%/.wheel: | $(VENV)/.builder
 	@mkdir -p $(@D)/source
-	git archive $(RELEASE) | tar --extract --touch --directory $(@D)/source
+	git archive $* | tar --extract --touch --directory $(@D)/source
 	. $(BIN)/activate && cd $(@D)/source && CARGO_PROFILE_RELEASE_LTO=off maturin build --release --locked --quiet --out dist
 	@$(PYTHON) -m venv $(@D)
 	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint $(@D)/source/requirements.lock $(@D)/source/dist/*.whl
@@ -138,7 +138,7 @@ oracle: check-test-prerequisites build tools wheel ## Check the tests' expectati
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.topologies --count 1000
 	$(BIN)/python -m tests.operations.generated_migrations --count 200
 
-faults: check-test-prerequisites build tools wheel .tools/previous/.wheel .tools/oldest/.wheel .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
+faults: check-test-prerequisites build tools wheel $(RELEASE_WHEELS) .tools/bin/otelcol ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes hours; CYCLES=20 runs longer
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or key_order or schedule or sync_intervals or test_repair or test_catch_up"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -o faulthandler_timeout=0 tests/cluster/mqtt/test_shared_subscriptions.py -k killed_worker
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -q -n 3 --dist worksteal -o faulthandler_timeout=0 tests/faults/test_damage_matrix.py

@@ -1,6 +1,9 @@
 """Lists the flags, routes, JSON fields and metrics that a build offers. To record those of a release:
 
-python -m tests.golden.surface .tools/previous > tests/golden/released/1.0.0.txt
+build=$PWD/.tools/releases/COMMIT
+PATH=$build/bin:$PATH .venv/bin/python -m tests.golden.surface $build > tests/golden/released/VERSION.txt
+
+`natsfleet container` looks for the server on PATH.
 """
 
 import re

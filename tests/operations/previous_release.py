@@ -2,7 +2,9 @@
 
 import asyncio
 import base64
+import itertools
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import NamedTuple
@@ -19,8 +21,27 @@ from tests.operations.mqtt_workload import mqtt_workload, script_with_mqtt
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
 from tests.operations.workload import Workload, run_under_load
 
-PREVIOUS = REPOSITORY / ".tools" / "previous"
-OLDEST = REPOSITORY / ".tools" / "oldest"
+
+def list_releases():
+    """Return the commits that the Makefile names, newest first."""
+    lines = re.findall(r"(?m)^(?:PREVIOUS_RELEASE|OLDER_RELEASES) := (.*)", (REPOSITORY / "Makefile").read_text())
+    return " ".join(lines).split()
+
+
+*RECENT, OLDEST = list_releases()
+
+
+def shorten(name):
+    """Abbreviate a commit in a test's ID, so that `-k 49a632c0` selects the tests of that release."""
+    return name[:8] if name in (*RECENT, OLDEST) else name
+
+
+@pytest.fixture
+def release(commit):
+    """The virtual environment of a release. Its checkout is in `source`."""
+    build = Path(".tools/releases", commit)
+    assert (REPOSITORY / build / ".wheel").exists(), f"missing: an earlier release. Get it with: make {build}/.wheel"
+    return REPOSITORY / build
 
 
 def running_builds(folder):
@@ -33,27 +54,27 @@ def read_command_line(server):
     return "".join(Path(f"/proc/{pid}/cmdline").read_text() for pid in server.descendants())
 
 
-def test_upgrade_from_the_last_release_and_rollback_lose_nothing(host, tmp_path):
-    assert (PREVIOUS / ".wheel").exists(), "missing: the last release. Get it with: make .tools/previous/.wheel"
-
+@pytest.mark.parametrize("commit", RECENT, ids=shorten)
+def test_upgrade_from_a_release_and_rollback_lose_nothing(host, tmp_path, release):
     def upgrade_and_roll_back():
         print(roll(tmp_path, "--to", installed_build() / "bin/natsfleet"))
         assert running_builds(tmp_path) == [installed_build().resolve()] * 3
         print(roll(tmp_path, "--rollback"))
-        assert running_builds(tmp_path) == [PREVIOUS.resolve()] * 3
+        assert running_builds(tmp_path) == [release.resolve()] * 3
 
-    script = script_with_mqtt(PREVIOUS / "source/deploy/cluster/run", tmp_path)
-    with plain_cluster(tmp_path, PREVIOUS, script), edge_site(tmp_path, PREVIOUS), mqtt_workload():
+    script = script_with_mqtt(release / "source/deploy/cluster/run", tmp_path)
+    with plain_cluster(tmp_path, release, script), edge_site(tmp_path, release), mqtt_workload():
         print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
 
 
 @pytest.mark.parametrize(("source", "target"), [("n1", "n2"), ("n2", "n1")])
-async def test_stream_moves_between_releases(tmp_path, source, target):
-    """n1 runs this build, and the others the last release. The stream has full blocks that no checkpoint has seen."""
+@pytest.mark.parametrize("commit", RECENT, ids=shorten)
+async def test_stream_moves_between_releases(tmp_path, release, source, target):
+    """n1 runs this build, and the others a release. The stream has full blocks that no checkpoint has seen."""
     cluster = JetStreamCluster(
         tmp_path, count=3, kind=ServerKind.NATSFLEET, more="", jetstream="", tags=TAGS, networks=None
     )
-    cluster.builds = dict.fromkeys(("n2", "n3"), PREVIOUS)
+    cluster.builds = dict.fromkeys(("n2", "n3"), release)
     count, config = 3000, {"name": "S", "subjects": ["S.>"]}
     try:
         await cluster.start(*cluster.names)
@@ -70,7 +91,7 @@ async def test_stream_moves_between_releases(tmp_path, source, target):
             for seq in range(1, count + 1, 50):
                 message = (await js.api("STREAM.MSG.GET.S", seq=seq))["message"]
                 assert base64.b64decode(message["data"]) == b"%020000d" % seq
-        assert [str(PREVIOUS) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
+        assert [str(release) in read_command_line(cluster.servers[name]) for name in ("n1", "n2")] == [False, True]
     finally:
         await cluster.kill(*cluster.servers)
 
@@ -106,26 +127,27 @@ SETUPS = {
     "handshake_first": Setup(settings=tls_block("handshake_first: true"), client={"tls_handshake_first": True}),
     "callout": Setup(settings=CALLOUT, client={"user": "app", "password": "secret"}),
 }
-UPGRADES = [*((OLDEST, name) for name in list(SETUPS)[:5]), *((PREVIOUS, name) for name in SETUPS)]
+UPGRADES = [*((OLDEST, name) for name in list(SETUPS)[:5]), *itertools.product(RECENT, SETUPS)]
 
 
-@pytest.mark.parametrize(("release", "name"), UPGRADES, ids=lambda value: getattr(value, "name", value))
+@pytest.mark.parametrize(("commit", "name"), UPGRADES, ids=shorten)
 def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(project, release, name):
-    assert (release / ".wheel").exists(), f"missing: an earlier release. Get it with: make .tools/{release.name}/.wheel"
     setup, source, local = SETUPS[name], project.folder / "release", project.folder / "local"
     shutil.copytree(release / "source", source, ignore=shutil.ignore_patterns("tests", "docs", "dist"))
     project.check_out(source)
     files = ["docker-compose.yml", *(f"deploy/compose/{each}.yml" for each in setup.overrides)]
     client = dict(setup.client or {})
-    # The manual of those releases has operators edit a file of the image, and mount what that names.
-    with (source / "deploy/cluster/base.conf").open("a") as base:
-        base.write(setup.settings)
+    has_drop_ins = "NATSFLEET_CONFIG_DIR" in (source / "deploy/compose/nodes.yml").read_text()
+    # The manual of a release without drop-in files has operators edit a file of the image, and mount what that names.
+    with (local / "own.conf" if has_drop_ins else source / "deploy/cluster/base.conf").open("a") as settings:
+        settings.write(setup.settings)
     if "tls" in setup.settings:
         authority = CertificateAuthority(local)
         authority.issue("server", dns=["nats.test"]).key_file.chmod(0o644)
         (local / "ca.pem").write_bytes(authority.ca_file.read_bytes())
         client |= {"tls": authority.client_context(authority.issue("app", subject=[("CN", "app")]))}
         client |= {"tls_hostname": "nats.test"}
+    if "tls" in setup.settings and not has_drop_ins:
         mount = {"volumes": ["./local:/etc/natsfleet/local:ro"]}
         (project.folder / "own.yml").write_text(json.dumps({"services": dict.fromkeys(("n1", "n2", "n3"), mount)}))
         files.append("own.yml")
@@ -142,18 +164,21 @@ def test_compose_cluster_upgrades_from_an_updated_checkout_and_rolls_back(projec
             n for n in ("n1", "n2", "n3") if project.containers[n].execute("printenv", "NATSFLEET_CONFIG_DIR").stdout
         ]
 
+    def describe_build():
+        return project.containers["n1"].execute("natsfleet", "version", "--json").stdout
+
     def upgrade_and_roll_back():
+        released_build, released_readers = describe_build(), list_drop_in_readers()
         project.check_out()
-        if name == "tls":
+        if name == "tls" and not has_drop_ins:
             assert "without TLS" in project.rolling_upgrade("--to=natsfleet:next", fails=True)
         (local / "own.conf").write_text(setup.settings)
         print(output := project.rolling_upgrade("--to=natsfleet:next"))
-        assert "variable NATSFLEET_CONFIG_DIR: added" in output and "may not restore" not in output
+        assert ("variable NATSFLEET_CONFIG_DIR: added" in output) != has_drop_ins and "may not restore" not in output
         assert len(list_drop_in_readers()) == 3
         project.assert_up_changes_nothing()
         print(project.rolling_upgrade("--rollback"))
-        assert list_drop_in_readers() == []
-        assert "has_config_summary" not in project.containers["n1"].execute("natsfleet", "version", "--json").stdout
+        assert (describe_build(), list_drop_in_readers()) == (released_build, released_readers)
         project.assert_up_changes_nothing()
         project.check_out(source)
         project.assert_up_changes_nothing()

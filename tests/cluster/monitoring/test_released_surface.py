@@ -9,4 +9,5 @@ async def test_nothing_released_is_gone(fleet):
     released = {
         path.stem: set(path.read_text().splitlines()) for path in (REPOSITORY / "tests/golden/released").iterdir()
     }
-    assert {version: sorted(names - offered) for version, names in released.items()} == {"0.2.0": [], "1.0.0": []}
+    gone = {version: sorted(names - offered) for version, names in released.items()}
+    assert gone == {"0.2.0": [], "1.0.0": [], "1.1.0": []}
