@@ -19,6 +19,7 @@ _PATTERNS = (
     r"test_compose_upgrade\.py::test_image_that_crashes_is_rolled_back",
     r"test_damaged_chunk_is_found_before_anything_is_replaced\[(swapped|emptied)-True\]",
     r"test_each_run_has_its_own_deletions",
+    r"test_handed_over_data\.py::test_(copies.*\[nodes\]|moved|replacement)",
     r"test_image\.py::test_service_definition_needs_only_another_image\[natsfleet-(wget|file over|volume|store|the )",
     r"test_killed_backup_resumes_and_restores_a_cluster_onto_empty_nodes\[s3\]",
     r"test_lab\.py::(test_edge_site_delivers_over_a_slow_link|.*\[(ipv6|both|ws|wss|gateway)\])",

@@ -23,6 +23,8 @@ pub const REQUEUE: &[u8] = b"-REQUEUE";
 pub(crate) const MQTT_MESSAGES_PREFIX: &[u8] = b"$MQTT.msgs.";
 /// Prefix of retained MQTT messages.
 pub(crate) const MQTT_RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
+/// Ends the reply subject with which an MQTT message is stored if no client is left to repeat it, as with a will.
+pub const MQTT_LAST_COPY_SUFFIX: &[u8] = b"-last";
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use natsfleet_core::protocol::error_codes::ErrorCode;
 use natsfleet_streams::formats::{Format, Rule};
-use natsfleet_streams::raft::{RaftError, Role};
+use natsfleet_streams::raft::{RaftError, Role, SyncRule};
 use natsfleet_streams::stream::ApiError;
 
 use crate::clock::Clock;
@@ -143,8 +143,8 @@ impl Proposer {
     fn append(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, entry: Vec<u8>) {
         let (data, now_ns) = (Arc::new(entry), self.clock.elapsed_ns());
         let replica = replicas.get(group).filter(|_| self.format.has(Rule::SYNC_INTERVALS));
-        let sync_interval_ns = replica.map_or(0, |replica| replica.stream().sync_interval_ns(&data));
-        let rejected = match raft.propose_with_interval(group, Arc::clone(&data), sync_interval_ns, now_ns) {
+        let rule = replica.map_or(SyncRule::ByNode, |replica| replica.stream().sync_rule(&data));
+        let rejected = match raft.propose_with_rule(group, Arc::clone(&data), rule, now_ns) {
             Ok(_) => return,
             Err(rejected) => rejected,
         };

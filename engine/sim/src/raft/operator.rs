@@ -13,7 +13,7 @@ mod sync_intervals;
 
 use std::collections::BTreeSet;
 
-use natsfleet_streams::raft::{GroupId, MultiRaft, Notice, RaftConfig, Ready, SnapshotChunk, SnapshotEvent};
+use natsfleet_streams::raft::{GroupId, MultiRaft, Notice, RaftConfig, Ready, SnapshotChunk, SnapshotEvent, SyncRule};
 use natsfleet_streams::wal::FileError;
 
 pub use self::sync_intervals::simulate_sync_intervals;
@@ -258,8 +258,12 @@ impl Cluster {
         for node in &mut self.nodes {
             if let Some(raft) = node.raft.as_mut().filter(|_| has_load && self.rng.percent(20)) {
                 let value = self.rng.bits();
-                let interval_ns = if is_always_synced(value) { 0 } else { self.entry_interval_ns };
-                let _result = raft.propose_with_interval(GROUP, value.to_le_bytes().to_vec(), interval_ns, self.now_ns);
+                let rule = match self.entry_interval_ns {
+                    _ if is_always_synced(value) => SyncRule::Always,
+                    0 => SyncRule::ByNode,
+                    interval_ns => SyncRule::Within { interval_ns },
+                };
+                let _result = raft.propose_with_rule(GROUP, value.to_le_bytes().to_vec(), rule, self.now_ns);
             }
             node.check_invariants()?;
             for (to, bytes) in node.poll(self.now_ns, &mut self.acknowledged, &mut self.outcome) {

@@ -3,7 +3,7 @@
 //! The leader decides this for each entry. A replica first *marks* its hard state, and from then on acknowledges such
 //! entries from memory and *defers* their write. After an unclean stop, a marked replica takes a new peer ID. It can
 //! therefore neither vote nor be counted for entries that it has lost. On a node with a sync interval of its own, every
-//! stream is marked.
+//! stream is marked, and an entry is acknowledged once the kernel has it. Neither applies to a [`SyncRule::Always`] entry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,6 +21,17 @@ const DEFERRED_BYTES_MAX: usize = 256 << 10;
 /// Acknowledgements wait for the disk while a write has taken this long, or a replica has this much in memory.
 const OVERDUE_NS: u64 = 500_000_000;
 const CACHED_BYTES_MAX: usize = 16 << 20;
+
+/// When the replicas must have synced an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SyncRule {
+    /// Before they acknowledge it, even on a node that has a sync interval.
+    Always,
+    /// Before they acknowledge it, unless their node has a sync interval.
+    ByNode,
+    /// The entry is committed once a quorum has it in memory, and each replica starts to write it within this time.
+    Within { interval_ns: u64 },
+}
 
 /// The groups whose write is deferred.
 #[derive(Debug, Default)]
@@ -53,25 +64,30 @@ impl Replica {
 }
 
 impl<F: WalFiles> MultiRaft<F> {
-    /// Like `propose`. Unless `sync_interval_ns` is 0, the entry is committed once a quorum has it in memory, and each
-    /// replica starts to write it within that time. All members must read stored format 8.
-    pub fn propose_with_interval(
+    /// Like `propose`, which uses `SyncRule::ByNode`. For another rule, all members must read stored format 8.
+    pub fn propose_with_rule(
         &mut self,
         group: GroupId,
         data: impl Into<Arc<Vec<u8>>>,
-        sync_interval_ns: u64,
+        rule: SyncRule,
         now_ns: u64,
     ) -> Result<u64, RaftError> {
         let is_leader = self.replicas.get(&group).is_some_and(|replica| replica.leader_state().is_some());
         if let Some(fault) = self.wal.fault().filter(|_| is_leader) {
             return Err(RaftError::Wal(fault.clone()));
         }
-        let interval_ns = if self.deferred.is_forbidden { 0 } else { sync_interval_ns };
+        let interval_ns = match rule {
+            SyncRule::Within { interval_ns } if !self.deferred.is_forbidden => interval_ns,
+            _ => 0,
+        };
         self.run_command(group, now_ns, |replica, ctx| {
             let strict_to = replica.durability.terms.strict_to;
             let index = replica.propose(data.into(), ctx)?;
             replica.durability.terms =
                 SyncTerms { strict_to: if interval_ns > 0 { strict_to } else { index }, interval_ns };
+            if rule == SyncRule::Always {
+                replica.durability.forced_to = index;
+            }
             Ok(index)
         })
     }

@@ -39,14 +39,14 @@ pub struct Append {
     /// ReadIndex round, echoed in the response to confirm leadership.
     pub round: u64,
     pub entries: Vec<Entry>,
-    /// Absent if all entries must be durable before they are acknowledged.
+    /// Absent if only a sync interval of the receiver's node lets it acknowledge entries before they are durable.
     pub sync: Option<SyncTerms>,
 }
 
 /// Says which entries may be acknowledged before they are durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SyncTerms {
-    /// The last entry that may not.
+    /// The last entry that may not, even on a node with a sync interval.
     pub strict_to: u64,
     /// The write of a later one must begin within this time.
     pub interval_ns: u64,

@@ -56,6 +56,7 @@ mod transport;
 mod types;
 mod wal_reads;
 
+pub use durability::SyncRule;
 pub use health::Unhealthy;
 pub use invariants::BrokenInvariant;
 pub use multi::MultiRaft;

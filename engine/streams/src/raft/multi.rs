@@ -7,7 +7,7 @@ use natsfleet_core::collections::hash::Rng;
 
 use super::background::Background;
 use super::catch_up::CatchUpBudget;
-use super::durability::Deferred;
+use super::durability::{Deferred, SyncRule};
 use super::eviction::Eviction;
 use super::health::MAX_APPLY_LAG_NS;
 use super::log::{EntryType, RaftLog};
@@ -276,7 +276,7 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Appends an entry if this node is the leader and returns its index. The proposal succeeded when
     /// `Ready::committed` has that index with the current term; a different term means it was overwritten.
     pub fn propose(&mut self, group: GroupId, data: impl Into<Arc<Vec<u8>>>, now_ns: u64) -> Result<u64, RaftError> {
-        self.propose_with_interval(group, data, 0, now_ns)
+        self.propose_with_rule(group, data, SyncRule::ByNode, now_ns)
     }
 
     pub(super) fn run_command<T>(

@@ -51,7 +51,7 @@ pub struct PendingWrites {
     segment: u64,
     /// Segments up to this one are removed after the next sync, which persists all compacted indexes.
     pub(super) unreferenced: Option<u64>,
-    /// Forces an fsync. The node's sync interval applies only to the proposals of streams.
+    /// Forces an fsync. The node's sync interval applies only to the proposals of streams, and not to all of them.
     must_sync: bool,
     /// The current WAL failure has been reported.
     failure_reported: bool,
@@ -130,7 +130,8 @@ impl<F: WalFiles> MultiRaft<F> {
                 replica.serial = replica.serial.wrapping_add(1);
                 let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
                 let record = Record { group: *group, serial, kind, index, term, body: &[] };
-                self.pending_writes.must_sync |= *group == 0 || slot.entry_type != EntryType::Normal;
+                self.pending_writes.must_sync |=
+                    *group == 0 || slot.entry_type != EntryType::Normal || index <= replica.durability.forced_to;
                 let external = files.iter().find_map(|file| Some((file.number, file.plan.parts.get(&index)?)));
                 let offset = match (&slot.data, external) {
                     (Some(body), Some((file, parts))) => {

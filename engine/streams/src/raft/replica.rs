@@ -66,6 +66,8 @@ pub struct IncomingSnapshot {
 #[derive(Debug, Default)]
 pub struct Durability {
     pub terms: SyncTerms,
+    /// The node's sync interval does not apply to the entries up to here.
+    pub forced_to: u64,
     /// Part of the hard state: the replica may have acknowledged entries that are not durable.
     pub is_marked: bool,
     /// The mark stays until the log is durable up to here.
@@ -451,6 +453,8 @@ impl Replica {
             }
             matched += 1;
         }
+        let forced_to = append.sync.map_or(0, |terms| terms.strict_to);
+        self.durability.forced_to = forced_to.max(self.durability.forced_to).min(self.log.last_index());
         let terms = append.sync.unwrap_or(SyncTerms { strict_to: u64::MAX, interval_ns: 0 });
         self.durability.terms =
             SyncTerms { strict_to: terms.strict_to.max(strict_to).min(self.log.last_index()), ..terms };

@@ -67,7 +67,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 term: *term,
                 commit: *commit,
                 min_matched: *min_matched,
-                sync: Some(durability.terms).filter(|terms| terms.interval_ns > 0),
+                sync: Some(durability.terms).filter(|terms| terms.interval_ns > 0 || durability.forced_to > *commit),
                 now_ns,
                 heartbeat_ns,
                 catch_up_share: self.catch_up.share(),

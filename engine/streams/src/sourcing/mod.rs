@@ -104,6 +104,12 @@ impl Sourcing {
         }
     }
 
+    /// Returns whether the origin may remove the message in a proposed record once this stream has stored it.
+    pub(crate) fn is_acknowledged_to_origin(&self, body: &[u8]) -> bool {
+        let source = Reader(body).u64().and_then(|key| self.sources.get(key));
+        source.and_then(|source| source.subscription.as_ref()).is_some_and(SourceSubscription::takes_acks)
+    }
+
     /// Handles a record that Raft rejected.
     pub(crate) fn reject_record(&mut self, body: Reader<'_>, error: &ApiError, out: &mut Effects) {
         let source = SourcedMessage::read(body).and_then(|sourced| self.sources.get_mut(sourced.key));

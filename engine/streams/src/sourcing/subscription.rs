@@ -59,6 +59,11 @@ impl SourceSubscription {
         self.consumer.deliver.as_bytes()
     }
 
+    /// Returns whether the origin takes a flow control response for an ack.
+    pub(super) fn takes_acks(&self) -> bool {
+        self.consumer.takes_acks
+    }
+
     pub(super) fn lag(&self) -> u64 {
         self.pending.saturating_add(self.backlog.len())
     }

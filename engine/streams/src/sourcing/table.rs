@@ -50,6 +50,11 @@ impl SourceTable {
     }
 
     #[inline]
+    pub(super) fn get(&self, key: u64) -> Option<&Source> {
+        self.sources.get(*self.by_key.get(&key)?)
+    }
+
+    #[inline]
     pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut Source> {
         self.sources.get_mut(*self.by_key.get(&key)?)
     }

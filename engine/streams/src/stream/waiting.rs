@@ -1,6 +1,7 @@
 //! Decides what waits for the disk: which entries must be synced, which can be put off, and which ones a read must see
 //! (ADR-0065).
 
+use natsfleet_core::subjects::reserved::MQTT_LAST_COPY_SUFFIX;
 use serde::Deserialize;
 
 use super::command_records::CommandRecord;
@@ -10,6 +11,7 @@ use crate::consumer::AckRecord;
 use crate::encoding::binary::Reader;
 use crate::encoding::times::parse_duration;
 use crate::entry::{records_of, InboundMessage, InboundMessages, RecordKind, Records};
+use crate::raft::SyncRule;
 use crate::store::BlockStorage;
 
 /// The sync interval that `persist_mode: async` stands for.
@@ -45,22 +47,41 @@ impl Dependency {
 }
 
 impl<B: BlockStorage> Stream<B> {
-    /// Returns for how long an entry may stay unsynced after it was acknowledged.
-    pub fn sync_interval_ns(&self, data: &[u8]) -> u64 {
+    /// Returns when the replicas must have synced an entry.
+    pub fn sync_rule(&self, data: &[u8]) -> SyncRule {
+        if records_of(data).any(|(kind, body)| self.is_relied_on(kind, body)) {
+            return SyncRule::Always;
+        }
         let chosen = self.config().metadata.get("natsfleet.sync_interval");
-        let interval_ns = match chosen.and_then(|value| parse_duration(value.as_str()?)) {
-            Some(interval_ns) => interval_ns.max(0) as u64,
-            None if self.config().persist_mode == "async" => ASYNC_INTERVAL_NS,
-            None => return 0,
-        };
-        // Something outside the stream relies on these: the meta group, a restore, an erasure or another stream.
-        let must_sync = |(kind, body)| match kind {
+        match chosen.and_then(|value| parse_duration(value.as_str()?)) {
+            Some(interval_ns @ 1..) => SyncRule::Within { interval_ns: interval_ns as u64 },
+            None if self.config().persist_mode == "async" => SyncRule::Within { interval_ns: ASYNC_INTERVAL_NS },
+            _ => SyncRule::ByNode,
+        }
+    }
+
+    /// Returns whether something outside the stream changes once a record is committed. In particular, data may then
+    /// leave its old place, so no sync interval of this stream or of its nodes may put the record at risk.
+    fn is_relied_on(&self, kind: RecordKind, body: &[u8]) -> bool {
+        match kind {
+            // The meta group, an erasure or a restore goes on. A staged stream is about to replace its original.
             RecordKind::Command => {
-                matches!(CommandRecord::name(body), b"update" | b"delete_message" | b"set_state" | b"end_batch")
+                self.config().is_staged()
+                    || matches!(CommandRecord::name(body), b"update" | b"delete_message" | b"set_state" | b"end_batch")
             }
-            _ => kind == RecordKind::DeadLetter,
-        };
-        interval_ns * u64::from(!records_of(data).any(must_sync))
+            RecordKind::DeadLetter => true,
+            RecordKind::Sourced => self.sourcing.is_acknowledged_to_origin(body),
+            // The session record forgets a will once it is stored.
+            RecordKind::Publishes => {
+                self.is_mqtt_stream()
+                    && InboundMessages::new(body).any(|message| message.reply.ends_with(MQTT_LAST_COPY_SUFFIX))
+            }
+            _ => false,
+        }
+    }
+
+    fn is_mqtt_stream(&self) -> bool {
+        self.setup().name.starts_with("$MQTT_")
     }
 
     /// Returns whether gets are answered without asking other replicas. `by_default` is the node's setting, which does
@@ -68,7 +89,7 @@ impl<B: BlockStorage> Stream<B> {
     pub fn reads_locally(&self, by_default: bool) -> bool {
         match self.config().metadata.get("natsfleet.reads") {
             Some(value) => value == "local",
-            None => by_default && self.allows_stale_reads() && !self.setup().name.starts_with("$MQTT_"),
+            None => by_default && self.allows_stale_reads() && !self.is_mqtt_stream(),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::mqtt::headers::push_number;
 use crate::mqtt::session::{Host, Parts, Token};
 use crate::mqtt::topic::push_subject;
 use crate::mqtt::{MqttEvent, MqttSettings, StoreSettings};
+use crate::subjects::reserved::MQTT_LAST_COPY_SUFFIX;
 
 /// Upper limit of [`Host::backlog_bytes_max`].
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
@@ -123,6 +124,9 @@ impl Host for SessionHost<'_> {
             push_number(&mut reply, self.cid);
             reply.push(b'.');
             token.push(&mut reply);
+            if self.slot.is_none() && matches!(token, Token::Store(_) | Token::Retain(_)) {
+                reply.extend_from_slice(MQTT_LAST_COPY_SUFFIX);
+            }
         }
         self.engine.publish_from_store(self.store.slot, message, &reply, self.now_ns) > 0
     }

@@ -22,6 +22,7 @@ use crate::mqtt::headers::parse_number;
 use crate::mqtt::session::{Failure, Session, Token};
 use crate::mqtt::{MqttEvent, MqttSettings, MqttTotals, StoreSettings};
 use crate::protocol::errors::CloseReason;
+use crate::subjects::reserved::MQTT_LAST_COPY_SUFFIX;
 
 /// An account's connection to its MQTT streams.
 #[derive(Debug)]
@@ -131,7 +132,8 @@ impl Engine {
                 self.with_session(arrival.cid, now_ns, |session, host| session.on_nats_response(host, arrival))
             }
             _ => {
-                let mut tokens = arrival.subject.rsplit(|&byte| byte == b'.');
+                let reply = arrival.subject.strip_suffix(MQTT_LAST_COPY_SUFFIX).unwrap_or(&arrival.subject);
+                let mut tokens = reply.rsplit(|&byte| byte == b'.');
                 let Some((token, cid)) = tokens.next().and_then(Token::parse).zip(tokens.next().and_then(parse_number))
                 else {
                     return;

@@ -4,7 +4,7 @@
 //!
 //! - acknowledged entries are missing only if a recovery was reported;
 //! - a power cut of a minority loses nothing, and a clean stop of all nodes needs no recovery;
-//! - no entry without a sync interval is missing, unless the nodes have one.
+//! - no entry that is always synced is missing, even if the nodes have an interval.
 
 use super::{is_always_synced, Cluster, Failure, Outcome, ACTIONS, STEP_NS};
 
@@ -53,8 +53,8 @@ impl Cluster {
         if has_recovered && kind == 0 {
             return Err("the group needed a recovery after a clean stop".into());
         }
-        if self.node_interval_ns == 0 && lost.iter().copied().any(is_always_synced) {
-            return Err("an entry without a sync interval is lost".into());
+        if lost.iter().copied().any(is_always_synced) {
+            return Err("an entry that is always synced is lost".into());
         }
         self.outcome.lost_tails += usize::from(!lost.is_empty());
         self.acknowledged = kept;

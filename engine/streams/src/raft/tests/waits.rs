@@ -1,6 +1,7 @@
 //! Counts the writes that a commit waits for (ADR-0065).
 
 use super::*;
+use crate::raft::SyncRule;
 
 const GROUP: GroupId = 7;
 const INTERVAL_NS: u64 = 100 * MS;
@@ -23,8 +24,12 @@ impl Cluster {
     }
 
     fn commits_soon(&mut self, interval_ns: u64) -> bool {
+        self.commits_soon_with(if interval_ns > 0 { SyncRule::Within { interval_ns } } else { SyncRule::ByNode })
+    }
+
+    fn commits_soon_with(&mut self, rule: SyncRule) -> bool {
         let leader = self.leader(GROUP);
-        let index = self.nodes[leader].propose_with_interval(GROUP, vec![1], interval_ns, self.now_ns).unwrap();
+        let index = self.nodes[leader].propose_with_rule(GROUP, vec![1], rule, self.now_ns).unwrap();
         self.run(5);
         self.outputs[leader].committed.iter().any(|entry| entry.index == index)
     }
@@ -92,6 +97,23 @@ fn entry_with_an_interval_does_not_commit_an_earlier_one_without() {
     let mut cluster = Cluster::relaxed(3);
     cluster.stall();
     assert!(!cluster.commits_soon(0) && !cluster.commits_soon(INTERVAL_NS));
+}
+
+#[test]
+fn only_an_entry_that_is_always_synced_overrides_the_intervals_of_nodes() {
+    for count in [1, 3] {
+        let mut cluster = Cluster::with_first_leader(count);
+        for node in &mut cluster.nodes {
+            node.settings.sync_interval_ns = 1000 * INTERVAL_NS;
+            node.wal.set_sync_interval(1000 * INTERVAL_NS);
+        }
+        cluster.run(5);
+        for (rule, syncs) in [(SyncRule::ByNode, 0), (SyncRule::Always, count as usize), (SyncRule::ByNode, 0)] {
+            let before = cluster.syncs();
+            assert!(cluster.commits_soon_with(rule));
+            assert_eq!(cluster.syncs() - before, syncs, "{rule:?}");
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Watchers that start before their creation is committed, and what else does not wait for the log.
 
 use super::*;
+use crate::raft::SyncRule;
 
 fn watcher(name: &str, policy: &str) -> Value {
     let config = json!({"ack_policy": "none", "mem_storage": true, "deliver_policy": policy, "opt_start_seq": 2});
@@ -106,6 +107,16 @@ fn updates_and_secure_deletes_have_no_sync_interval() {
     harness.publish("a.1", "x");
     harness.command(json!({"delete_message": {"seq": 1}})).unwrap();
     harness.command(json!({"update": {"config": harness.stream.config()}})).unwrap();
-    let intervals: Vec<u64> = harness.log.iter().map(|data| harness.stream.sync_interval_ns(data)).collect();
-    assert_eq!(intervals, [2 * SECOND as u64, 0, 0]);
+    let rules: Vec<SyncRule> = harness.log.iter().map(|data| harness.stream.sync_rule(data)).collect();
+    assert_eq!(rules, [SyncRule::Within { interval_ns: 2 * SECOND as u64 }, SyncRule::Always, SyncRule::Always]);
+}
+
+#[test]
+fn consumers_of_a_staged_stream_have_no_sync_interval() {
+    for (metadata, rule) in [(json!({}), SyncRule::ByNode), (json!({"natsfleet.migrating": "x"}), SyncRule::Always)] {
+        let mut harness = Harness::new(json!({"metadata": metadata}));
+        let config = json!({"durable_name": "C", "ack_policy": "explicit"});
+        harness.command(json!({"create_consumer": {"name": "C", "config": config}})).unwrap();
+        assert_eq!(harness.stream.sync_rule(&harness.log[0]), rule);
+    }
 }

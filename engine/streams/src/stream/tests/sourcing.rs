@@ -5,6 +5,7 @@ use serde_json::{json, Value};
 use super::Harness;
 use crate::entry::{EntryBuilder, InboundMessage};
 use crate::formats::Format;
+use crate::raft::SyncRule;
 use crate::stream::InboundKind;
 
 fn info(harness: &mut Harness) -> Value {
@@ -53,6 +54,18 @@ fn mirror_keeps_sequences_and_timestamps() {
     assert_eq!(harness.stored(), [(3, "three".into()), (7, "seven".into()), (8, "eight".into())]);
     assert_eq!(harness.state()["first_ts"], json!("1970-01-01T00:00:00.00000003Z"));
     assert_eq!(harness.query(json!({"sources": {}}))[0]["seq"], json!(8));
+}
+
+#[test]
+fn copy_has_no_sync_interval_only_if_its_origin_takes_acks() {
+    for (takes_acks, rule) in [(true, SyncRule::Always), (false, SyncRule::Within { interval_ns: 100_000_000 })] {
+        let mut harness = Harness::new(json!({"sources": [{"name": "O"}], "persist_mode": "async"}));
+        let key = info(&mut harness)["key"].take();
+        let follow = json!({"key": key, "deliver": "$JS.M.x", "identity": "i", "label": "O", "takes_acks": takes_acks});
+        harness.command(json!({"attach_source": follow})).unwrap();
+        send(&mut harness, 1, 1, "one");
+        assert_eq!(harness.stream.sync_rule(harness.log.last().unwrap()), rule);
+    }
 }
 
 #[test]
