@@ -4,6 +4,7 @@
 //! into a suspension: placeholders keep the interest, and the messages wait until the next leader's claims arrive.
 
 mod flushes;
+mod output;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -77,6 +77,11 @@ impl WaitQueue {
         self.messages.is_empty()
     }
 
+    /// Iterates over the header blocks of the messages that have one.
+    pub fn headers(&self) -> impl Iterator<Item = &[u8]> {
+        self.messages.iter().filter_map(|message| message.body.get(..message.header_bytes?))
+    }
+
     pub fn push(&mut self, total: &mut usize, message: WaitingMessage) -> Admitted {
         let bytes = message.bytes();
         if self.bytes >= GROUP_BYTES_MAX || (*total >= ROUTER_BYTES_MAX && self.bytes + bytes > RESERVED_BYTES) {

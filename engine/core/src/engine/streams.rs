@@ -115,6 +115,11 @@ impl Engine {
         self.router.control_claims(&mut self.conns, ClaimControl::Suspend { id: watch, group: GroupKey(group_key) })
     }
 
+    /// Has `watch` report interest once no message that the group's next leader republishes can overtake an earlier one.
+    pub fn flush_output(&mut self, group_key: u64, watch: u64) {
+        self.router.control_claims(&mut self.conns, ClaimControl::FlushOutput { id: watch, group: GroupKey(group_key) })
+    }
+
     /// Tells this node's router that a group will not be claimed again.
     pub fn end_claims(&mut self, group_key: u64) {
         self.router.control_claims(&mut self.conns, ClaimControl::End { group: GroupKey(group_key) })

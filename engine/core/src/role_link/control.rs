@@ -101,6 +101,9 @@ pub(crate) enum ClaimControl {
     Suspend { id: u64, group: GroupKey },
     /// To another router: confirm once the messages before this line have reached the routers that they are for.
     Flush { id: u64 },
+    /// To the router: confirm once what the group has republished has reached the routers that it is for. An earlier
+    /// release reads this as `Flush`.
+    FlushOutput { id: u64, group: GroupKey },
     /// To the router: the group's stream has been deleted.
     End { group: GroupKey },
     /// To the router: confirm when no message waits for a leader any more.
@@ -117,7 +120,10 @@ impl ClaimControl {
         let mut number = || parse_number(tokens.next()?);
         Some(match verb {
             b"SUSPEND" => Self::Suspend { id: number()?, group: GroupKey(number()?) },
-            b"FLUSH" => Self::Flush { id: number()? },
+            b"FLUSH" => match (number()?, number()) {
+                (id, None) => Self::Flush { id },
+                (id, Some(group)) => Self::FlushOutput { id, group: GroupKey(group) },
+            },
             b"END" => Self::End { group: GroupKey(number()?) },
             b"AWAIT" => Self::AwaitForwarding { id: number()? },
             b"DONE" => Self::Done { id: number()? },
@@ -130,6 +136,7 @@ impl ClaimControl {
         let line = match self {
             Self::Suspend { id, group } => format!("CTL SUSPEND {id} {}\r\n", group.0),
             Self::Flush { id } => format!("CTL FLUSH {id}\r\n"),
+            Self::FlushOutput { id, group } => format!("CTL FLUSH {id} {}\r\n", group.0),
             Self::End { group } => format!("CTL END {}\r\n", group.0),
             Self::AwaitForwarding { id } => format!("CTL AWAIT {id}\r\n"),
             Self::Done { id } => format!("CTL DONE {id}\r\n"),

@@ -300,3 +300,48 @@ fn waiting_messages_take_limited_memory() {
     net.settle();
     assert_eq!((refused, payloads(&net.read(net.links[1])).len()), (8, 32));
 }
+
+impl Network {
+    /// Lets node 0 lead another group, republish a message to `orders` and ask for the flush of its output.
+    fn republish_and_flush(&mut self, stream: &str) {
+        let headers = format!("NATS/1.0\r\nNats-Stream: {stream}\r\n\r\n");
+        let (bytes, link) = (headers.len(), self.links[0]);
+        self.send(link, "RS+ A $NF.LEADS.S $NF.CLAIM.8.1.0.R 1\r\nCTL SUSPEND 0 8\r\n");
+        self.settle();
+        self.send(link, &format!("HMSG A orders {bytes} {}\r\n{headers}#1\r\nCTL FLUSH 5 8\r\n", bytes + 2));
+    }
+
+    fn is_flushed(&mut self) -> bool {
+        self.read(self.links[0]).contains("CTL DONE 5")
+    }
+}
+
+#[test]
+fn output_is_flushed_through_routes_and_gateways() {
+    for (subscriber, choice) in [2, 3].into_iter().flat_map(|at| (0..6).map(move |choice| (at, choice))) {
+        let mut net = Network::new();
+        net.send(net.clients[subscriber], "SUB orders 2\r\n");
+        net.republish_and_flush("S");
+        while !net.is_flushed() {
+            assert!(net.deliver(choice));
+        }
+        assert_eq!(payloads(&net.read(net.clients[subscriber])), ["#1"]);
+    }
+}
+
+#[test]
+fn flush_waits_only_for_the_output_of_its_own_stream_that_awaits_a_leader() {
+    for (stream, waits) in [("S", true), ("S2", false)] {
+        let mut net = Network::new();
+        net.claim(1);
+        net.suspend(1);
+        net.withdraw(1);
+        net.republish_and_flush(stream);
+        net.pass(SECOND / 10);
+        assert_eq!(net.is_flushed(), !waits);
+        net.claim(2);
+        net.settle();
+        net.pass(SECOND / 10);
+        assert_eq!((net.is_flushed(), payloads(&net.read(net.links[2]))), (waits, vec!["#1".into()]));
+    }
+}

@@ -1,6 +1,7 @@
 //! Follows claims, suspends them, and keeps the interest of a group that has no leader (ADR-0059).
 
 mod delivery;
+mod output;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,8 @@ pub(super) struct ClaimState {
     flushes: Flushes,
     /// Confirmed once this router has nothing left to forward.
     forwarding_request: Option<FlushRequest>,
+    /// The flushes of the groups whose republished messages wait for the leader of another group.
+    output_flushes: BTreeMap<GroupKey, FlushRequest>,
     /// The owners of the placeholders for leaders in this cluster and in others. Their kinds decide who learns of them.
     owners: [Option<u32>; 2],
     /// Set while a message is dispatched whose copies have been decided.
@@ -110,6 +113,10 @@ impl Engine {
                 self.suspend((slot, kind), group, subs, request);
             }
             ClaimControl::Flush { id } => self.confirm(FlushRequest { cid, id, flushes_routes: kind.is_gateway() }),
+            ClaimControl::FlushOutput { id, group } if kind == ConnKind::JetStream => {
+                self.flush_output_of(group, FlushRequest { cid, id, flushes_routes: true })
+            }
+            ClaimControl::FlushOutput { .. } => {}
             ClaimControl::End { group } => self.end_group(group, now_ns),
             ClaimControl::AwaitForwarding { id } => {
                 self.claims.forwarding_request = Some(FlushRequest { cid, id, flushes_routes: false });
@@ -224,6 +231,7 @@ impl Engine {
         let refuse = |message: WaitingMessage| self.refuse(message, delivery::Cause::NoLeader, now_ns);
         messages.into_iter().for_each(refuse);
         self.confirm_forwarding();
+        self.retry_output_flushes();
         self.run_deferred();
     }
 }

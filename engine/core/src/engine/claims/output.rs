@@ -1,0 +1,32 @@
+//! Flushes what a leader has republished before its successor serves (ADR-0059).
+//!
+//! The two leaders reach a receiver over different connections, so the later messages could otherwise arrive first.
+
+use crate::claims::FlushRequest;
+use crate::engine::Engine;
+use crate::protocol::claim::GroupKey;
+use crate::role_link::control::ClaimControl;
+
+impl Engine {
+    /// Flushes the gateways and then the routes, as soon as no output of the group waits in this router.
+    pub(super) fn flush_output_of(&mut self, group: GroupKey, request: FlushRequest) {
+        if self.claims.table.has_waiting_output(group) {
+            self.claims.output_flushes.insert(group, request);
+            return;
+        }
+        let confirms = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| conn.follows_claims());
+        let gateways: Vec<u32> = self.gateways.outbound().iter().copied().filter(confirms).collect();
+        if gateways.is_empty() {
+            return self.confirm(request);
+        }
+        let id = self.claims.flushes.start(request, gateways.clone());
+        gateways.iter().for_each(|&slot| self.conns.send(slot, &ClaimControl::Flush { id }.encode()));
+    }
+
+    /// Continues the flushes that have waited. Their groups are suspended, so `tick_claims` keeps calling this.
+    pub(super) fn retry_output_flushes(&mut self) {
+        for (group, request) in std::mem::take(&mut self.claims.output_flushes) {
+            self.flush_output_of(group, request);
+        }
+    }
+}
