@@ -25,6 +25,7 @@ from services.shared.engine.stream_events import (
     MetaSnapshotReceived,
     RoleChanged,
     TransferChanged,
+    TransferSettled,
 )
 
 
@@ -80,6 +81,8 @@ class WorkerEvents:
                     self._reconciler.on_role_change(group, role)
             case TransferChanged(group, is_active):
                 self._transfers.on_change(group, is_active=is_active)
+            case TransferSettled(group):
+                self._transfers.on_settled(group)
             case MembershipChanged(group, change_index, _):
                 if group != META:
                     self._reconciler.on_membership_change(group, change_index)

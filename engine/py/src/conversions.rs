@@ -799,6 +799,7 @@ impl ToPy for stream_events::StreamEvent {
         Self::MetaSnapshotReceived { index, state } => instance!(py, stream_events.MetaSnapshotReceived(index, state)),
         Self::RoleChanged { group, role, leader, term } => instance!(py, stream_events.RoleChanged(group, role, leader, term)),
         Self::TransferChanged { group, is_active } => instance!(py, stream_events.TransferChanged(group, is_active)),
+        Self::TransferSettled { group } => instance!(py, stream_events.TransferSettled(group)),
         Self::MembershipChanged { group, change_id, nodes } => instance!(py, stream_events.MembershipChanged(group, change_id, nodes)),
         Self::StreamNotified { group, notification } => instance!(py, stream_events.StreamNotified(group, notification)),
         Self::IncidentReported { group, incident } => instance!(py, stream_events.IncidentReported(group, incident)),

@@ -129,6 +129,10 @@ class Claims:
             )
         return True
 
+    async def flush_output(self, group: int) -> None:
+        """Wait until no message that the group's next leader republishes can overtake one of this node."""
+        await self._interest.wait_confirmed(lambda watch: self._worker.flush_output(self._key(group), watch))
+
     def resume(self, group: int) -> None:
         """Claim a suspended group again."""
         self._suspended.discard(group)

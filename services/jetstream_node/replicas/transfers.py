@@ -25,10 +25,11 @@ INTERVAL_S: Final = 1.0
 
 
 class _Transfer:
-    __slots__ = ("input_stopped", "scope")
+    __slots__ = ("input_stopped", "scope", "settled")
 
     def __init__(self) -> None:
         self.input_stopped = trio.Event()
+        self.settled = trio.Event()
         self.scope = trio.CancelScope()
 
 
@@ -74,6 +75,11 @@ class LeaderTransfers:
             self._leaders.end_transfer(group)
             self._resume(group)
 
+    def on_settled(self, group: int) -> None:
+        """Flush the output of a stream that republishes, which the stream worker has now sent completely."""
+        if (transfer := self._preparing.get(group)) is not None:
+            transfer.settled.set()
+
     def on_leader_change(self, group: int) -> None:
         if not self._leaders.is_leader(group):
             self._cancel(group)
@@ -97,7 +103,12 @@ class LeaderTransfers:
                 await self._wait_requests(group)
             await trio.lowlevel.checkpoint_if_cancelled()
             self._leaders.begin_transfer(group)
-            self._store.operate_nowait(CompleteTransfer(group, forwards_pulls=was_claimed))
+            completion = CompleteTransfer(group, forwards_pulls=was_claimed)
+            self._store.operate_nowait(completion)
+            # The end of the transfer cancels both waits. The stream worker limits its own wait for the flush.
+            await transfer.settled.wait()
+            await self._claims.flush_output(group)
+            self._store.operate_nowait(completion)
 
     def yield_groups(self, groups: frozenset[int]) -> None:
         """Leave the messages of exactly these groups to other nodes, without the worker's help.

@@ -42,6 +42,7 @@ from services.shared.engine.stream_events import (
     StreamEvent,
     StreamNotified,
     TransferChanged,
+    TransferSettled,
     WalStatusChanged,
 )
 from services.shared.net.replies import PendingRequests
@@ -53,7 +54,9 @@ from services.shared.wire.go_json.encoding import to_json
 EVENTS_MAX: Final = 512
 
 T = TypeVar("T")
-NodeEvent: TypeAlias = MetaSnapshotReceived | RoleChanged | TransferChanged | MembershipChanged | IncidentReported
+NodeEvent: TypeAlias = (
+    MetaSnapshotReceived | RoleChanged | TransferChanged | TransferSettled | MembershipChanged | IncidentReported
+)
 """The events that other parts of the node react to."""
 ApplyEntry: TypeAlias = Callable[[int, MetaEntry], AssignmentChange | None]
 """Applies the committed meta entry at an index, and returns the result for its proposer."""

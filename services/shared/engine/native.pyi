@@ -471,6 +471,8 @@ class StreamWorker:
         """Has all routers keep the messages for a group until it is claimed again. Unless it is 0, `watch` reports
         interest once the messages that they have already sent have arrived.
         """
+    def flush_output(self, group_key: int, watch: int) -> None:
+        """Has `watch` report interest once no message that the group's next leader republishes can overtake an earlier one."""
     def end_claims(self, group_key: int) -> None:
         """Tells this node's router that a group will not be claimed again."""
     def await_forwarding(self, watch: int) -> None:

@@ -226,8 +226,8 @@ class TransferLeadership(Operation[None], frozen=True):
 
 
 class CompleteTransfer(Operation[None], frozen=True):
-    """Continues a transfer after the group's input has stopped. With `forwards_pulls`, the group's claims are suspended,
-    and its open pull requests go to the next leader.
+    """Continues a transfer after the group's input has stopped, or its output was flushed. With `forwards_pulls`, the
+    group's claims are suspended, and its open pull requests go to the next leader.
     """
 
     group: int

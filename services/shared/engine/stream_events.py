@@ -110,6 +110,12 @@ class TransferChanged(Struct, frozen=True):
     is_active: bool
 
 
+class TransferSettled(Struct, frozen=True):
+    """A stream that republishes has sent its last output. Its transfer awaits a flush and a second `CompleteTransfer`."""
+
+    group: int
+
+
 class MembershipChanged(Struct, frozen=True):
     """A membership change has completed. Only the leader reports it."""
 
@@ -212,6 +218,7 @@ StreamEvent: TypeAlias = (
     | MetaSnapshotReceived
     | RoleChanged
     | TransferChanged
+    | TransferSettled
     | MembershipChanged
     | StreamNotified
     | IncidentReported

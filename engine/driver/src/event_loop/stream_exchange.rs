@@ -43,6 +43,12 @@ impl EventLoop {
         self.streams = Some(exchange);
     }
 
+    /// Like `Engine::flush_output`, behind the output that the stream worker has queued.
+    pub fn flush_stream_output(&mut self, group_key: u64, watch: u64) {
+        self.serve_streams();
+        self.engine.flush_output(group_key, watch);
+    }
+
     /// Publishes the stream worker's output and passes it new input.
     pub(crate) fn serve_streams(&mut self) {
         let Some(exchange) = self.streams.clone() else { return };

@@ -21,6 +21,8 @@ pub enum StreamEvent {
     RoleChanged { group: u32, role: RoleName, leader: u32, term: u64 },
     /// This node has begun to transfer its leadership, and awaits `CompleteTransfer`; or it has given up and leads on.
     TransferChanged { group: u32, is_active: bool },
+    /// A stream that republishes has sent its last output. Its transfer awaits a flush and a second `CompleteTransfer`.
+    TransferSettled { group: u32 },
     /// A membership change has completed. Only the leader reports it.
     MembershipChanged { group: u32, change_id: u64, nodes: Vec<u32> },
     /// Something has happened in a stream or one of its consumers.

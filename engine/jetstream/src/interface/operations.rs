@@ -67,8 +67,8 @@ pub enum Operation {
         group: u32,
         node: u32,
     },
-    /// Continues a transfer after the group's input has stopped. With `forwards_pulls`, the group's claims are suspended,
-    /// and its open pull requests go to the next leader.
+    /// Continues a transfer after the group's input has stopped, or its output was flushed. With `forwards_pulls`, the
+    /// group's claims are suspended, and its open pull requests go to the next leader.
     CompleteTransfer {
         group: u32,
         forwards_pulls: bool,

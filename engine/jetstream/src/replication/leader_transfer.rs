@@ -1,5 +1,5 @@
 //! Leadership transfer (ADR-0059). A leader stops delivering, lets the control plane stop its input, and answers what it
-//! has accepted. Only then does Raft hand the group over.
+//! has accepted. If it republishes, the control plane flushes that output. Only then does Raft hand the group over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use natsfleet_streams::raft::{PeerId, RaftStatus, Role};
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
+use crate::exchange::Exchange;
 use crate::interface::StreamEvent;
 use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
@@ -15,7 +16,7 @@ use crate::storage::wal::Raft;
 
 /// How long a transfer waits for the control plane, whose own waits are shorter.
 const PREPARE_TIMEOUT_NS: u64 = 2_000_000_000;
-/// How long it waits for the accepted entries to be applied, and then how long Raft attempts the transfer.
+/// How long it waits for the accepted entries to be applied, then for the flush, and how long Raft attempts the transfer.
 const STEP_TIMEOUT_NS: u64 = 1_000_000_000;
 const POLL_NS: u64 = 1_000_000;
 
@@ -25,6 +26,8 @@ enum Phase {
     Preparing,
     /// The leader applies its log up to this index, which is known once no entry is queued.
     Settling(Option<u64>),
+    /// The control plane waits until the republished messages have reached their routers.
+    Flushing,
     Started,
 }
 
@@ -80,13 +83,18 @@ impl LeaderTransfers {
         self.events.push([StreamEvent::TransferChanged { group, is_active: true }]);
     }
 
-    /// Continues a transfer whose input the control plane has stopped.
+    /// Continues a transfer whose input the control plane has stopped, or whose output it has flushed.
     pub(crate) fn proceed(&mut self, replicas: &mut Replicas, group: u32, forwards_pulls: bool) {
-        let Some(transfer) = self.transfers.get_mut(&group).filter(|each| each.phase == Phase::Preparing) else {
-            return;
-        };
-        (transfer.phase, transfer.until_ns) = (Phase::Settling(None), self.clock.elapsed_ns() + STEP_TIMEOUT_NS);
-        replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls));
+        let Some(transfer) = self.transfers.get_mut(&group) else { return };
+        let now_ns = self.clock.elapsed_ns();
+        match transfer.phase {
+            Phase::Preparing => {
+                (transfer.phase, transfer.until_ns) = (Phase::Settling(None), now_ns + STEP_TIMEOUT_NS);
+                replicas.update(group, |stream, _| stream.set_forwarding_pulls(forwards_pulls));
+            }
+            Phase::Flushing => transfer.until_ns = now_ns,
+            Phase::Settling(_) | Phase::Started => {}
+        }
     }
 
     /// Forgets the transfer of a group that this node no longer leads.
@@ -98,13 +106,13 @@ impl LeaderTransfers {
     pub(crate) fn due_ns(&self) -> Option<u64> {
         let due_ns = |transfer: &LeaderTransfer| match transfer.phase {
             Phase::Settling(_) => self.clock.elapsed_ns() + POLL_NS,
-            Phase::Preparing | Phase::Started => transfer.until_ns,
+            Phase::Preparing | Phase::Flushing | Phase::Started => transfer.until_ns,
         };
         self.transfers.values().map(due_ns).min()
     }
 
     /// Hands over the groups that have settled, and resumes those whose transfer has failed.
-    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, now_ns: u64) {
+    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas, exchange: &Exchange, now_ns: u64) {
         self.transfers.retain(|&group, transfer| {
             // Only this leader can respond to a long entry, and the next one could not lead before its end either.
             let is_working = |replica: &Replica| replica.stream().is_busy() && !replica.stream().store().awaits_disk();
@@ -112,6 +120,13 @@ impl LeaderTransfers {
                 transfer.until_ns = now_ns + STEP_TIMEOUT_NS;
             }
             if now_ns < transfer.until_ns && !transfer.has_settled(raft, replicas, group, now_ns) {
+                return true;
+            }
+            let republishes = |replica: &Replica| replica.stream().config().republish.is_some();
+            if now_ns < transfer.until_ns && replicas.get(group).is_some_and(republishes) {
+                (transfer.phase, transfer.until_ns) = (Phase::Flushing, now_ns + STEP_TIMEOUT_NS);
+                replicas.flush_outgoing(exchange);
+                self.events.push([StreamEvent::TransferSettled { group }]);
                 return true;
             }
             if transfer.phase != Phase::Started && hand_over(raft, group, transfer.node, now_ns) {

@@ -393,7 +393,7 @@ impl StreamWorker {
             self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
         }
         self.check_files(FileChecks::run);
-        self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
+        self.transfers.advance(&mut self.raft, &mut self.replicas, &self.exchange, now_ns);
         self.run_repairs();
         self.checkpoints.finish_running(&mut self.raft, &mut self.replicas, false);
         self.advance_snapshots();

@@ -127,6 +127,8 @@ impl<B: BlockStorage> Stream<B> {
             InboundKind::FlowControl => consumers.handle_flow_control(&message, &mut consumer_ctx),
             InboundKind::Undelivered => consumers.handle_undelivered(&message, &mut consumer_ctx),
             InboundKind::InboxGone => consumers.handle_inbox_gone(&message, &mut consumer_ctx),
+            // The next leader asks for it again. So does this one after a failed transfer, because it finds a gap.
+            InboundKind::Sourced if self.leader.has_ended_output(ctx.config) => {}
             InboundKind::Sourced => self.sourcing.receive(&message, now_ns, ctx),
             InboundKind::Publish | InboundKind::Packet => {}
         }

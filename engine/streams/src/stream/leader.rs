@@ -1,6 +1,6 @@
 //! Decides when the leader delivers, proposes time records and retries failed writes.
 
-use crate::api::Effects;
+use crate::api::{Effects, StreamConfig};
 use crate::entry::{push_record, RecordKind};
 use crate::store::LoadPoll;
 
@@ -46,6 +46,13 @@ impl LeaderSchedule {
     pub(super) fn set_transferring(&mut self, transferring: bool) {
         self.transferring = transferring;
         self.forwards_pulls &= transferring;
+    }
+
+    /// Returns whether sources and schedules must leave their messages to the next leader. This leader could not
+    /// republish them before the flush of its output.
+    #[inline]
+    pub(super) fn has_ended_output(&self, config: &StreamConfig) -> bool {
+        self.transferring && config.republish.is_some()
     }
 
     pub(super) fn set_record_backlog(&mut self, has_record_backlog: bool) {

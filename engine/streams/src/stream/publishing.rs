@@ -60,6 +60,7 @@ impl<B: BlockStorage> Stream<B> {
         if !config.allow_msg_schedules
             || config.sealed
             || self.is_busy()
+            || self.leader.has_ended_output(config)
             || self.contents.loading() != Loading::Idle
             || !self.env.is_leader()
         {

@@ -44,6 +44,19 @@ async def test_input_stops_before_the_transfer_and_resumes_if_it_fails(nursery, 
     assert leaders.is_serving_leader(GROUP)
 
 
+async def test_settled_transfer_goes_on_only_after_the_flush(nursery):
+    transfers, _, parts = await begin_transfer(nursery)
+    flushed = trio.Event()
+    parts.claims.flush_output = lambda group: flushed.wait()
+    await wait_all_tasks_blocked()
+    transfers.on_settled(GROUP)
+    await wait_all_tasks_blocked()
+    assert parts.store.operate_nowait.call_count == 1
+    flushed.set()
+    await wait_all_tasks_blocked()
+    assert parts.store.operate_nowait.call_count == 2
+
+
 async def test_transfer_waits_a_limited_time_for_accepted_requests(nursery, autojump_clock):
     _, leaders, parts = await begin_transfer(nursery, wait_requests=lambda group: trio.sleep_forever())
     await trio.sleep(REQUESTS_TIMEOUT_S * 0.9)

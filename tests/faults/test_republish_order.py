@@ -1,0 +1,70 @@
+"""Republished messages keep their order while their stream, and one that captures them, change their leaders."""
+
+import itertools
+import re
+
+import trio
+
+from tests.faults.lengths import cycles
+from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import jetstream_cluster
+
+STREAMS = ("COPY", "S")
+WINDOW = 64
+PAYLOAD = bytes(16 << 10)
+
+
+def sequence_of(message):
+    return int(re.search(rb"Nats-Sequence: (\d+)", message.header)[1])
+
+
+async def publish_until(js, stop):
+    """Keep `WINDOW` publishes in flight, and return how many were stored."""
+    for _ in range(WINDOW):
+        await js.send("S.a", PAYLOAD)
+    count = in_flight = WINDOW
+    while in_flight:
+        assert "error" not in (await js.client.expect_message()).json()
+        if stop.is_set():
+            in_flight -= 1
+        else:
+            await js.send("S.a", PAYLOAD)
+            count += 1
+    return count
+
+
+async def test_planned_events_keep_the_order_of_republished_messages(tmp_path):
+    async with (
+        jetstream_cluster(tmp_path) as cluster,
+        cluster.client("n1") as js,
+        cluster.client("n2") as publisher,
+        cluster.client("n3") as subscriber,
+    ):
+        await js.create_stream_when_ready(
+            "COPY", num_replicas=3, max_msgs=1, republish={"src": "COPY.>", "dest": "out.>", "headers_only": True}
+        )
+        await js.create_stream_when_ready("S", num_replicas=3, max_msgs=1, republish={"src": "S.>", "dest": "COPY.>"})
+        await subscriber.client.subscribe("out.>", sid="out")
+        await publisher.wait_for_stream_interest("S.a")
+        stop, received = trio.Event(), []
+
+        async def receive():
+            while True:
+                received.append(sequence_of(await subscriber.client.expect_message()))
+
+        async def step_down():
+            for _ in range(cycles(6)):
+                await eventually(lambda before=len(received): len(received) > before + WINDOW)
+                for stream in STREAMS:
+                    await js.send(f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}")
+                for _ in STREAMS:
+                    await js.client.expect_message()
+            stop.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            nursery.start_soon(step_down)
+            count = await publish_until(publisher, stop)
+            await eventually(lambda: len(received) >= count)
+            nursery.cancel_scope.cancel()
+        assert [pair for pair in itertools.pairwise([0, *received]) if pair[1] != pair[0] + 1] == []
