@@ -56,30 +56,29 @@ async def test_copies_are_durable_before_their_origins_remove_messages(node_sett
         "SOURCE": ("QUEUE", "workqueue", {"sources": [{"name": "QUEUE"}], **on("n2")}),
         "MIRROR": ("INTEREST", "interest", {"mirror": {"name": "INTEREST"}, "num_replicas": 3, **on("others")}),
     }
-    async with tagged_cluster(tmp_path, node_setting, count=4) as cluster:
-        async with cluster.client("n1") as js:
-            for name, (origin, retention, config) in copies.items():
-                await js.create_stream_when_ready(origin, retention=retention, **on("n1"))
-                await js.create_stream_when_ready(name, subjects=[], **config, **weak)
+    async with tagged_cluster(tmp_path, node_setting, count=4) as cluster, cluster.client("n1") as js:
+        for name, (origin, retention, config) in copies.items():
+            await js.create_stream_when_ready(origin, retention=retention, **on("n1"))
+            await js.create_stream_when_ready(name, subjects=[], **config, **weak)
 
-            async def have_consumers():
-                return all([(await js.state(origin))["consumer_count"] for origin, _, _ in copies.values()])
+        async def have_consumers():
+            return all([(await js.state(origin))["consumer_count"] for origin, _, _ in copies.values()])
 
-            await eventually(have_consumers, within_s=30)
-            for origin, _, _ in copies.values():
-                await js.wait_for_stream_interest(f"{origin}.a")
-            for _, (origin, _, _) in itertools.product(range(BURST), copies.values()):
-                await js.client.publish(f"{origin}.a")
+        await eventually(have_consumers, within_s=30)
+        for origin, _, _ in copies.values():
+            await js.wait_for_stream_interest(f"{origin}.a")
+        for _, (origin, _, _) in itertools.product(range(BURST), copies.values()):
+            await js.client.publish(f"{origin}.a")
 
-            async def have_removed():
-                states = [await js.state(origin) for origin, _, _ in copies.values()]
-                return all(state["last_seq"] == BURST > state["messages"] for state in states)
+        async def have_removed():
+            states = [await js.state(origin) for origin, _, _ in copies.values()]
+            return all(state["last_seq"] == BURST > state["messages"] for state in states)
 
-            await eventually(have_removed, within_s=30)
-            await cut_power(cluster, "n2", "n3", "n4")
-            await cluster.start("n2", "n3", "n4")
-            for name in copies:
-                await js.wait_for_messages(name, BURST, within_s=60)
+        await eventually(have_removed, within_s=30)
+        await cut_power(cluster, "n2", "n3", "n4")
+        await cluster.start("n2", "n3", "n4")
+        for name in copies:
+            await js.wait_for_messages(name, BURST, within_s=60)
 
 
 async def test_dead_letter_is_durable_before_its_origin_removes_it(tmp_path):

@@ -54,7 +54,8 @@ async def test_planned_events_keep_the_order_of_republished_messages(tmp_path):
 
         async def step_down():
             for _ in range(cycles(6)):
-                await eventually(lambda before=len(received): len(received) > before + WINDOW)
+                wanted = len(received) + WINDOW
+                await eventually(lambda wanted=wanted: len(received) > wanted)
                 for stream in STREAMS:
                     await js.send(f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}")
                 for _ in STREAMS:

@@ -190,7 +190,7 @@ impl StreamWorker {
         self.submit(py, move |engine, _| engine.suspend_claims(group_key, watch));
     }
 
-    /// Has `watch` report interest once no message that the group's next leader republishes can overtake an earlier one.
+    /// Has `watch` report interest once the group's next leader cannot overtake what this node has republished.
     fn flush_output(&self, py: Python<'_>, group_key: u64, watch: u64) {
         self.engine.borrow(py).forwarder().submit(move |event_loop| event_loop.flush_stream_output(group_key, watch));
     }

@@ -472,7 +472,7 @@ class StreamWorker:
         interest once the messages that they have already sent have arrived.
         """
     def flush_output(self, group_key: int, watch: int) -> None:
-        """Has `watch` report interest once no message that the group's next leader republishes can overtake an earlier one."""
+        """Has `watch` report interest once the group's next leader cannot overtake what this node has republished."""
     def end_claims(self, group_key: int) -> None:
         """Tells this node's router that a group will not be claimed again."""
     def await_forwarding(self, watch: int) -> None:

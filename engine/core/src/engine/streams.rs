@@ -115,7 +115,7 @@ impl Engine {
         self.router.control_claims(&mut self.conns, ClaimControl::Suspend { id: watch, group: GroupKey(group_key) })
     }
 
-    /// Has `watch` report interest once no message that the group's next leader republishes can overtake an earlier one.
+    /// Has `watch` report interest once the group's next leader cannot overtake what this node has republished.
     pub fn flush_output(&mut self, group_key: u64, watch: u64) {
         self.router.control_claims(&mut self.conns, ClaimControl::FlushOutput { id: watch, group: GroupKey(group_key) })
     }

@@ -69,6 +69,18 @@ fn copy_has_no_sync_interval_only_if_its_origin_takes_acks() {
 }
 
 #[test]
+fn mirror_that_republishes_copies_nothing_during_a_transfer() {
+    let republish = json!({"src": ">", "dest": "out.>"});
+    let mut harness = Harness::new(json!({"subjects": [], "mirror": {"name": "O"}, "republish": republish}));
+    attach(&mut harness);
+    harness.stream.set_transferring(true, &mut harness.out);
+    send(&mut harness, 1, 1, "one");
+    harness.stream.set_transferring(false, &mut harness.out);
+    send(&mut harness, 2, 2, "two");
+    assert_eq!((harness.stored(), harness.events()), (vec![], vec![json!({"kind": "gap"})]));
+}
+
+#[test]
 fn recreated_consumer_is_reported_as_gap() {
     let mut harness = Harness::new(json!({"subjects": [], "mirror": {"name": "O"}}));
     attach(&mut harness);
