@@ -43,6 +43,7 @@ from services.shared.engine.stream_events import (
     StreamEvent,
     StreamNotified,
     TransferChanged,
+    TransferSettled,
     WalStatusChanged,
 )
 from services.shared.net.replies import PendingRequests
@@ -56,7 +57,9 @@ BEFORE_PROPOSAL: Final[ContextVar[Callable[[int], None]]] = ContextVar("before p
 """Gets the group of each entry that the current task is about to propose, and may raise ApiError."""
 
 T = TypeVar("T")
-NodeEvent: TypeAlias = MetaSnapshotReceived | RoleChanged | TransferChanged | MembershipChanged | IncidentReported
+NodeEvent: TypeAlias = (
+    MetaSnapshotReceived | RoleChanged | TransferChanged | TransferSettled | MembershipChanged | IncidentReported
+)
 """The events that other parts of the node react to."""
 ApplyEntry: TypeAlias = Callable[[int, MetaEntry], AssignmentChange | None]
 """Applies the committed meta entry at an index, and returns the result for its proposer."""

@@ -5,6 +5,7 @@
 
 mod delays;
 mod flushes;
+mod output;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -209,6 +209,11 @@ impl WaitQueue {
         self.messages.is_empty()
     }
 
+    /// Iterates over the header blocks of the messages that have one.
+    pub fn headers(&self) -> impl Iterator<Item = &[u8]> {
+        self.messages.iter().filter_map(|message| message.body.get(..message.header_bytes?))
+    }
+
     /// Returns whether a message is for the meta leader instead of the queue's own group.
     pub fn has_foreign(&self, group: GroupKey) -> bool {
         self.messages.iter().any(|message| message.mark.addressee() != Some(group))

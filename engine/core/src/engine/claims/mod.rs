@@ -1,6 +1,7 @@
 //! Follows claims, suspends them, and keeps the interest of a group that has no leader (ADR-0059).
 
 mod delivery;
+mod output;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,8 @@ pub(super) struct ClaimState {
     forwarding_request: Option<FlushRequest>,
     /// The last flushes of replaced gateway connections. Each is confirmed once no message of its connection waits.
     last_flushes: Vec<FlushRequest>,
+    /// The flushes of the groups whose republished messages wait for the leader of another group.
+    output_flushes: BTreeMap<GroupKey, FlushRequest>,
     /// The owners of the placeholders for leaders in this cluster and in others. Their kinds decide who learns of them.
     owners: [Option<u32>; 2],
     /// Set while a message is dispatched whose copies have been decided.
@@ -133,6 +136,10 @@ impl Engine {
                 self.confirm_forwarding();
             }
             ClaimControl::Flush { id } => self.confirm(FlushRequest { cid, id, flushes_routes: kind.is_gateway() }),
+            ClaimControl::FlushOutput { id, group } if kind == ConnKind::JetStream => {
+                self.flush_output_of(group, FlushRequest { cid, id, flushes_routes: true })
+            }
+            ClaimControl::FlushOutput { .. } => {}
             ClaimControl::End { group } => self.end_group(group, now_ns),
             ClaimControl::AwaitForwarding { id } => {
                 self.claims.forwarding_request = Some(FlushRequest { cid, id, flushes_routes: false });
@@ -262,6 +269,7 @@ impl Engine {
         let released = self.claims.table.expire(now_ns);
         self.apply_released(released, now_ns);
         self.confirm_forwarding();
+        self.retry_output_flushes();
         self.run_deferred();
     }
 }
