@@ -12,7 +12,7 @@ const DRAIN_NS: u64 = 1_000_000_000;
 /// The shortest interval between two rounds of PINGs.
 const PROBE_INTERVAL_NS: u64 = 1_000_000_000;
 /// A term can begin this long before the PING that it causes.
-const PROBE_DELAY_NS: u64 = 100_000_000;
+const PROBE_DELAY_NS: u64 = PROBE_INTERVAL_NS + 100_000_000;
 
 #[derive(Debug, Clone, Copy)]
 struct Pause {

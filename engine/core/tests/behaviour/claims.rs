@@ -195,11 +195,11 @@ impl Network {
     }
 }
 
-/// Returns the payloads in a connection's output, which all start with `#`. A jetstream_node obeys the mark `NOT`.
+/// Returns the payloads in a connection's output, which all start with `#`. A jetstream_node obeys the marks `NOT` and `ASKED`.
 fn payloads(output: &str) -> Vec<String> {
     let messages = output.lines().zip(output.lines().skip(1));
     messages
-        .filter(|(line, next)| next.starts_with('#') && !line.contains(".NOT."))
+        .filter(|(line, next)| next.starts_with('#') && !line.contains(".NOT.") && !line.contains(".ASKED"))
         .map(|(_, next)| next.into())
         .collect()
 }

@@ -55,7 +55,7 @@ impl Network {
         for receipt in marks.filter_map(|mark| mark.rsplit('.').next()).filter(|&receipt| receipt != "0") {
             self.send(self.links[node], &format!("CTL DONE {receipt}\r\n"));
         }
-        output.lines().filter(|line| line.starts_with('#')).map(String::from).collect()
+        payloads(&output)
     }
 
     fn errors(&mut self, at: usize) -> usize {
