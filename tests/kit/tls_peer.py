@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from contextlib import suppress
 
 import trio
 
@@ -50,6 +51,18 @@ class TlsPeer:
                 await self._read_more()
             except ssl.SSLZeroReturnError:
                 return b""
+
+    def discard_input(self) -> None:
+        """Process the records that have been received, and drop their plaintext."""
+        with suppress(ssl.SSLWantReadError):
+            while self.tls.read():
+                pass
+
+    async def wait_for_ticket(self) -> None:
+        """Wait until the session has a ticket. In TLS 1.3, a server that rejects the client sends an alert instead."""
+        while self.tls.session is None or not self.tls.session.has_ticket:
+            await self._read_more()
+            self.discard_input()
 
     async def send(self, data: bytes) -> None:
         self.tls.write(data)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from functools import partial
 
 import trio
@@ -12,7 +11,7 @@ import trio
 from services.resolver.account_server.accounts import AccountService
 from services.resolver.account_server.site import Site, TrioCalls
 from services.shared.config.options.operators import AccountServerOptions
-from services.shared.net.https import build_tls_context, verify_peers
+from services.shared.net.https import ServerContexts
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 from services.shared.telemetry.boundary import report_internal_error
 from services.shared.telemetry.log import Logger
@@ -35,7 +34,7 @@ class AccountServer:
             self._calls.call_soon(partial(report_internal_error, log, "an account server request", error))
 
         config = build_uvicorn_config(self._site.build_app(), on_internal_error=report)
-        self._server = WebServer(config, tls_context=_build_context(options), on_start=lambda: None)
+        self._server = WebServer(config, tls=_build_contexts(options), on_start=lambda: None)
 
     async def serve(self) -> None:
         """Serve until cancelled. The thread ends with the process."""
@@ -46,16 +45,11 @@ class AccountServer:
     def reload(self, options: AccountServerOptions) -> None:
         """Apply `read_only` to all requests, and the TLS settings to new connections."""
         self._site.read_only = options.read_only
-        self._server.tls_context = _build_context(options)
+        self._server.tls = _build_contexts(options)
 
     def _run_asyncio(self) -> None:
         asyncio.run(self._server.serve(sockets=[socket.socket(fileno=self._fd)]))
 
 
-def _build_context(options: AccountServerOptions) -> ssl.SSLContext | None:
-    if options.tls is None:
-        return None
-    context = build_tls_context(options.tls)
-    if options.tls.verify:
-        verify_peers(context, options.tls)
-    return context
+def _build_contexts(options: AccountServerOptions) -> ServerContexts | None:
+    return None if options.tls is None else ServerContexts(options.tls, verify=options.tls.verify)

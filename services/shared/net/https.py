@@ -37,6 +37,33 @@ def build_tls_context(options: TlsOptions) -> ssl.SSLContext:
     return _build(ssl.PROTOCOL_TLS_SERVER, options)
 
 
+class ServerContexts:
+    """The contexts for a port's connections. Raise OSError or ValueError if the files or settings are unusable.
+
+    With `verify`, clients need a certificate, and cannot resume a session, because OpenSSL would not verify it again.
+    """
+
+    def __init__(self, options: TlsOptions, *, verify: bool = False) -> None:
+        self._options = options
+        self._roots = load_roots(options) if verify else None
+        self._context = self._build()
+
+    def next(self) -> ssl.SSLContext:
+        """Return the context for a new connection."""
+        # `ssl` can neither turn off nor empty the cache of TLS 1.2 sessions.
+        if self._roots is not None and self._context.session_stats()["number"]:
+            self._context = self._build()
+        return self._context
+
+    def _build(self) -> ssl.SSLContext:
+        context = build_tls_context(self._options)
+        if self._roots is not None:
+            _verify_peers(context, self._roots)
+            context.options |= ssl.OP_NO_TICKET
+            context.num_tickets = 0
+        return context
+
+
 def build_client_context(options: TlsOptions) -> ssl.SSLContext:
     """Build a client context. Raise OSError or ValueError if the files or settings are unusable."""
     if options.ocsp_peer is not None:
@@ -47,15 +74,15 @@ def build_client_context(options: TlsOptions) -> ssl.SSLContext:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
     context.hostname_checks_common_name = False
-    verify_peers(context, options)
+    _verify_peers(context, load_roots(options))
     return context
 
 
-def verify_peers(context: ssl.SSLContext, options: TlsOptions) -> None:
-    """Require a certificate that chains to `ca_file` or the system's roots. Raise ValueError for an unusable file."""
+def _verify_peers(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
+    """Require a certificate that chains to one of the roots."""
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    for root in load_roots(options):
+    for root in roots:
         with suppress(ssl.SSLError):  # As on the other ports, a malformed root is skipped.
             context.load_verify_locations(cadata=root)
 

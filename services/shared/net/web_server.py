@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -18,6 +17,8 @@ import uvicorn
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
+
+from services.shared.net.https import ServerContexts
 
 FIRST_REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 768
@@ -104,25 +105,23 @@ def build_uvicorn_config(app: ASGIApp, *, on_internal_error: Callable[[Exception
 
 
 class WebServer(uvicorn.Server):
-    """Serves one listening socket, over TLS if `tls_context` is set.
+    """Serves one listening socket, over TLS if `tls` is set.
 
     `on_start` is called once it accepts connections.
 
-    `tls_context` may be replaced at any time; the change applies to new connections.
+    `tls` may be replaced at any time; the change applies to new connections.
     """
 
-    def __init__(
-        self, config: uvicorn.Config, *, tls_context: ssl.SSLContext | None, on_start: Callable[[], None]
-    ) -> None:
+    def __init__(self, config: uvicorn.Config, *, tls: ServerContexts | None, on_start: Callable[[], None]) -> None:
         super().__init__(config)
-        self.tls_context = tls_context
+        self.tls = tls
         self._on_start = on_start
         self._handshake_slots = asyncio.Semaphore(HANDSHAKES_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start accepting connections."""
-        if self.tls_context is None:
+        if self.tls is None:
             await super().startup(sockets)
         else:
             await super().startup([])
@@ -163,7 +162,7 @@ class WebServer(uvicorn.Server):
                 first = await _peek(connection)
                 if first[:1] == _TLS_HANDSHAKE_BYTE:
                     await asyncio.get_running_loop().connect_accepted_socket(
-                        self._create_protocol, connection, ssl=self.tls_context
+                        self._create_protocol, connection, ssl=self.tls.next() if self.tls else None
                     )
                     return
                 if first in _METHODS:

@@ -14,6 +14,7 @@ use super::certificate::{CertificatePair, ClientCertResolver, Identity, ServerCe
 use super::error::{TlsConfigError, TlsError};
 use super::names::{choose_curves, choose_suites};
 use super::provider::provider;
+use super::resumption::verify_resumed_sessions;
 use super::session::TlsSession;
 use super::trust::{Roots, TrustStore};
 use super::verify::{ClientVerifier, ServerVerifier};
@@ -73,7 +74,8 @@ pub struct TlsServerSpec {
 
 /// Keys, roots and session ticket state shared by a listener's sessions.
 ///
-/// Existing sessions keep their configuration. A reload builds a new `TlsServer` for new connections.
+/// Existing sessions keep their configuration. A reload builds a new `TlsServer` for new connections, which resumes
+/// no session of the old one.
 #[derive(Clone)]
 pub struct TlsServer {
     config: Arc<ServerConfig>,
@@ -107,6 +109,9 @@ impl TlsServer {
         config.ignore_client_order = true;
         config.ticketer = Ticketer::new().map_err(rustls_error)?;
         config.send_tls13_tickets = 1;
+        if let Some(verifier) = &verifier {
+            verify_resumed_sessions(&mut config, verifier);
+        }
         Ok(Self { config: Arc::new(config), identities, verifier, pins: spec.pinned_sha256.clone().into() })
     }
 
@@ -119,7 +124,7 @@ impl TlsServer {
 
     /// Verifies the certificates that a client presented again, and returns the chain from its leaf to a root.
     ///
-    /// Sessions do not keep the chain, and a resumed one never built it. The result is empty without `verify`.
+    /// Sessions do not keep the chain. The result is empty without `verify`.
     pub fn verified_chain(&self, presented: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, TlsError> {
         match (&self.verifier, presented.split_first()) {
             (Some(verifier), Some((leaf, intermediates))) => {

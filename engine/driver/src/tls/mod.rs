@@ -13,6 +13,7 @@ mod config;
 mod error;
 mod names;
 mod provider;
+mod resumption;
 mod session;
 mod trust;
 mod verify;
