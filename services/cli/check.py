@@ -37,11 +37,12 @@ def check_startup_in_child(options: Options, *, roles: tuple[RoleSpec, ...]) -> 
     if (pid := os.fork()) == 0:
         try:
             check_startup(options, roles=roles)
-        except ValidationError as error:
+        except BaseException as error:  # The same exception would end the role at each start.
+            prefix = "" if isinstance(error, ValidationError) else f"a role would fail with {type(error).__name__}: "
             with open(write_end, "w", encoding="utf-8", errors="backslashreplace") as pipe:
-                pipe.write(str(error))
+                pipe.write(f"{prefix}{error}")
         finally:
-            os._exit(0)  # Any other failure shows when the role starts.
+            os._exit(0)
     os.close(write_end)
     with open(read_end, encoding="utf-8") as pipe:
         message = pipe.read()
@@ -52,13 +53,13 @@ def check_startup_in_child(options: Options, *, roles: tuple[RoleSpec, ...]) -> 
 
 def _check_http_tls(options: Options) -> None:
     """Load the blocks that `ssl` uses instead of the engine."""
-    from services.shared.net.https import build_client_context, build_tls_context
+    from services.shared.net.https import ServerContexts, build_client_context
 
     try:
         if options.https_port and options.tls is not None:
-            build_tls_context(options.tls)
+            ServerContexts(options.tls)
         if options.fleet.account_server is not None and options.fleet.account_server.tls is not None:
-            build_tls_context(options.fleet.account_server.tls)
+            ServerContexts(options.fleet.account_server.tls, verify=options.fleet.account_server.tls.verify)
         if options.operators.url and options.operators.url_tls is not None:
             build_client_context(options.operators.url_tls)
     except (OSError, ValueError) as error:

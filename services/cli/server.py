@@ -225,13 +225,16 @@ def make_config_reloader(
     flags: FlagOverrides, invocation: Invocation, *, fallbacks: frozenset[str] = frozenset()
 ) -> ReloadFunction:
     """Return the function that reloads the configuration of a node started with these flags and fallbacks."""
+    fallbacks_by_digest: dict[str, frozenset[str]] = {}
 
     def reload_config(previous: Options) -> ReloadResult:
-        nonlocal fallbacks
+        nonlocal fallbacks, fallbacks_by_digest
         from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
         from services.supervisor.log.banner import list_expired_operators
 
+        # The last result counts only if the supervisor has applied it.
+        fallbacks = fallbacks_by_digest.get(previous.config_digest, fallbacks)
         drop_ins: list[str] = []
 
         def list_drop_ins(server_name: str) -> list[str]:
@@ -257,7 +260,7 @@ def make_config_reloader(
         outcome = diff_options(old=previous, new=options)
         if isinstance(outcome, ReloadRejected):
             raise RestartNeededError(outcome.reason, loaded.files, options)
-        fallbacks = loaded.fallbacks
+        fallbacks_by_digest = {outcome.options.config_digest: loaded.fallbacks}
         already_logged = set(previous.ignored_options)
         ignored = [text for text in options.ignored_options if text not in already_logged]
         warnings = (*loaded.warnings, *options.file_warnings, *ignored, *list_expired_operators(options))

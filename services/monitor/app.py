@@ -7,7 +7,6 @@ import os
 import socket
 from collections.abc import Callable
 from functools import partial
-from ssl import SSLContext
 from typing import Final
 
 import uvicorn
@@ -20,7 +19,7 @@ from services.monitor.system.client import ServerQueryClient
 from services.monitor.system.router_connection import RouterConnection
 from services.monitor.web.site import Site
 from services.shared.config.options.node import Options, OtlpOptions
-from services.shared.net.https import build_tls_context
+from services.shared.net.https import ServerContexts
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 from services.shared.process.control import (
     ChangeAccounts,
@@ -46,25 +45,29 @@ NICENESS: Final = 5
 
 
 async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], None]) -> None:
-    """Handle supervisor commands until `Stop` arrives or the channel closes. `on_reload` applies reloaded options."""
-    loop = asyncio.get_running_loop()
-    stopped = asyncio.Event()
+    """Handle supervisor commands until `Stop` arrives or the channel closes. `on_reload` applies reloaded options.
 
-    def on_readable() -> None:
+    The commands run in this task, so that an exception restarts the role. asyncio would only log that of a callback.
+    """
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
+
+    def handle_commands() -> bool:
+        """Return whether the role goes on."""
         try:
             records = channel.receive()
         except ChannelClosedError:
-            stopped.set()
-            return
+            return False
         for record in records:
             if isinstance(record, Stop):
-                stopped.set()
-            elif isinstance(record, Reload):
+                return False
+            if isinstance(record, Reload):
                 on_reload(record.options)
                 channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
             elif isinstance(record, ChangeAccounts):
                 # The monitor holds no account state, so it only needs to acknowledge.
                 channel.send(ReloadAck(loaded_at_ns=record.loaded_at_ns))
+        return True
 
     def on_writable() -> None:
         channel.flush()
@@ -74,8 +77,9 @@ async def serve_control(channel: ControlChannel, on_reload: Callable[[Options], 
     channel.on_pending = lambda: loop.add_writer(channel.fd, on_writable)
     if channel.has_pending:
         loop.add_writer(channel.fd, on_writable)
-    loop.add_reader(channel.fd, on_readable)
-    await stopped.wait()
+    loop.add_reader(channel.fd, readable.set)
+    while await readable.wait() and handle_commands():
+        readable.clear()
     loop.remove_reader(channel.fd)
     loop.remove_writer(channel.fd)
     channel.on_pending = None
@@ -94,7 +98,7 @@ def run(plan: RolePlan) -> int:
         console = OnDemand(plan, router.servers, router.record_history(), log) if has_port else None
         apps = _build_apps(plan, router, console, log)
         https = plan.options.tls if plan.options.https_port else None
-        tls_context = build_tls_context(https) if https is not None else None
+        tls = ServerContexts(https) if https is not None else None
     except (OSError, ValueError) as error:
         channel.send(Failed(text=f"Can't start monitoring: {error}"))
         return 1
@@ -102,7 +106,7 @@ def run(plan: RolePlan) -> int:
     # this function returns.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    loop.run_until_complete(_serve(plan, channel, log, apps, tls_context, router, console))
+    loop.run_until_complete(_serve(plan, channel, log, apps, tls, router, console))
     channel.finish()
     return 0
 
@@ -146,7 +150,7 @@ async def _serve(
     channel: ControlChannel,
     log: Logger,
     apps: dict[str, uvicorn.Config],
-    tls_context: SSLContext | None,
+    tls: ServerContexts | None,
     router: RouterConnection,
     console: OnDemand | None,
 ) -> None:
@@ -158,9 +162,7 @@ async def _serve(
             channel.send(Ready())
 
     servers = {
-        name: WebServer(
-            app, tls_context=tls_context if name == MONITORING_LISTENER else None, on_start=partial(on_started, name)
-        )
+        name: WebServer(app, tls=tls if name == MONITORING_LISTENER else None, on_start=partial(on_started, name))
         for name, app in apps.items()
     }
     tasks = [
@@ -201,9 +203,9 @@ def _apply_reload(server: WebServer | None, console: OnDemand | None, log: Logge
     if console is not None:
         console.on_reload(options)
     log.debug_enabled, log.trace_enabled = options.log.debug, options.log.trace
-    if server is None or server.tls_context is None or options.tls is None:
+    if server is None or server.tls is None or options.tls is None:
         return
     try:
-        server.tls_context = build_tls_context(options.tls)
+        server.tls = ServerContexts(options.tls)
     except (OSError, ValueError) as error:
         log.error(f"Failed to reload the monitoring port's TLS certificates, keeping the current ones: {error}")

@@ -184,7 +184,7 @@ class SupervisorLoop:
 
         try:
             is_lost = network.is_lost(hosts_by_interface(), now_ns=now_ns)
-        except OSError as error:  # a sandbox may forbid netlink sockets
+        except Exception as error:  # a sandbox may forbid netlink sockets, and no watcher may end the node
             self._log.write("WRN", f"Cannot list the network interfaces, so their loss will not be noticed: {error}")
             self._network = None
             return

@@ -118,6 +118,12 @@ def signed_with_sha1(issued: Issued) -> Issued:
     return _sign_again(issued, _signed_fields(issued).replace(_ECDSA_SHA256, _ECDSA_SHA1), hashes.SHA1(), _ECDSA_SHA1)
 
 
+def in_latin_1(issued: Issued) -> Issued:
+    """Sign a certificate again with each name `Z?rich` as the TeletexString `Zürich`, as older CAs write it."""
+    fields = _signed_fields(issued).replace(b"\x0c\x06Z?rich", b"\x14\x06Z\xfcrich")
+    return _sign_again(issued, fields, hashes.SHA256(), _ECDSA_SHA256)
+
+
 def _signed_fields(issued: Issued) -> bytes:
     der = issued.certificate.tbs_certificate_bytes
     return der[2 + (der[1] & 0x7F) :]

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.kit.eventually import consistently, eventually
 from tests.kit.monitoring import get
-from tests.kit.pki import CA, LOOPBACK, issue
+from tests.kit.pki import CA, LOOPBACK, in_latin_1, issue
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.tls_links import LINKS, assert_linked, linked_pair
@@ -78,10 +78,13 @@ async def test_every_listener_gets_the_new_certificate_and_clients_stay(tmp_path
     files = mount(tmp_path / "secret", issue("old", LOOPBACK, issuer=ROOT))
     config = f"""fleet {{ reload_certificates: true, routers: 2 }}
         server_name: one, jetstream {{ store_dir: "{tmp_path}/store" }}
-        https: "127.0.0.1:-1", tls {{ {files}, handshake_first: 50ms }}
+        https: "127.0.0.1:-1", tls {{ {files}, handshake_first: true }}
         websocket {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}
         mqtt {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}"""
-    async with running_server(OURS, config=config) as server, raw_client(server, tls=ROOT.context(tmp_path)) as client:
+    async with (
+        running_server(OURS, config=config) as server,
+        raw_client(server, tls=ROOT.context(tmp_path), tls_first=True) as client,
+    ):
         await client.connect()
         mount(tmp_path / "secret", issue("new", LOOPBACK, issuer=ROOT))
         for port in (server.client_port, server.websocket_port, server.port("mqtt"), server.monitor_port):
@@ -173,6 +176,26 @@ async def test_renewal_is_checked_as_a_client_would(watch, tmp_path):
                 server.signal(signal.SIGHUP)
             await eventually(lambda reason=reason: reason in server.log_text(), within_s=WAIT_S, what=reason)
         await wait_for_name(server.client_port, "good")
+
+
+@pytest.mark.parametrize("has_system_roots", [True, False], ids=["Latin-1 system root", "missing SSL_CERT_FILE"])
+async def test_chain_with_a_latin_1_name_is_checked_and_renewed(has_system_roots, tmp_path):
+    middle, roots = issue("Z?rich", CA, issuer=ROOT), tmp_path / "roots.pem"
+    if has_system_roots:
+        roots.write_bytes(in_latin_1(issue("Z?rich", CA)).pem)
+
+    def mount_leaf(name, intermediates):
+        leaf = in_latin_1(issue(name, LOOPBACK, issuer=middle))
+        return mount(tmp_path / "secret", leaf, crt=leaf.pem + intermediates)
+
+    config = f"tls {{ {mount_leaf('old', in_latin_1(middle).pem)}, handshake_first: true }}"
+    async with running_server(OURS, config=config, more_environment={"SSL_CERT_FILE": str(roots)}) as server:
+        mount_leaf("bare", b"")
+        server.signal(signal.SIGHUP)
+        await eventually(lambda: "its chain lacks CN=Zürich" in server.log_text(), within_s=WAIT_S)
+        mount_leaf("new", in_latin_1(middle).pem)
+        server.signal(signal.SIGHUP)
+        await wait_for_name(server.client_port, "new")
 
 
 async def test_self_signed_certificate_and_unrelated_ca_are_refused(tmp_path):

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from services.shared.config.options.tls import OcspPeerOptions
 from services.shared.config.units import SECOND
-from services.shared.identity.certificates import format_name, malformed_errors
+from services.shared.identity.certificates import format_name, malformed_errors, with_readable_names
 
 Status: TypeAlias = Literal["good", "revoked", "unknown"]
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
@@ -116,7 +116,7 @@ class ChainLink:
 
 def describe(der: bytes) -> CertificateInfo:
     """Describe a certificate. Raise OcspError if it is malformed."""
-    certificate = _load(der)
+    certificate = _parsing(lambda: with_readable_names(_load(der)))
     subject, issuer = _parsing(lambda: (format_name(certificate.subject), format_name(certificate.issuer)))
     return CertificateInfo(
         subject=subject, issuer=issuer, fingerprint=b64encode(sha256(der).digest()).decode(), raw=der
@@ -156,7 +156,7 @@ def _load(der: bytes) -> x509.Certificate:
 
 def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
     try:
-        return certificate.extensions.get_extension_for_class(kind).value
+        return with_readable_names(certificate).extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
         return None
 

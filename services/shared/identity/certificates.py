@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from services.shared.identity.distinguished_names import ATTRIBUTE_TYPES, DistinguishedName
 from services.shared.identity.errors import CertificateError
+from services.shared.identity.teletex import recode_teletex_strings
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate, Name
@@ -74,6 +75,21 @@ def malformed_errors() -> tuple[type[Exception], ...]:
     )
 
 
+def with_readable_names(certificate: Certificate) -> Certificate:
+    """Return a certificate to read names and extensions from. It may be a copy whose signature is not valid.
+
+    Raise one of `malformed_errors` if the certificate is malformed.
+    """
+    from cryptography.hazmat.primitives.serialization import Encoding
+    from cryptography.x509 import load_der_x509_certificate
+
+    try:
+        _ = certificate.subject, certificate.issuer, certificate.extensions
+    except malformed_errors():
+        return load_der_x509_certificate(recode_teletex_strings(certificate.public_bytes(Encoding.DER)))
+    return certificate
+
+
 def parse_certificate(der: bytes) -> PeerCertificate:
     """Parse a DER certificate. Raise CertificateError if it is malformed."""
     # Imported lazily: these are slow to load and needed only for client certificates.
@@ -83,7 +99,7 @@ def parse_certificate(der: bytes) -> PeerCertificate:
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
     try:
-        certificate = x509.load_der_x509_certificate(der)
+        certificate = with_readable_names(x509.load_der_x509_certificate(der))
         subject = _attributes(certificate.subject)
         emails, dns_names, uris = _alternative_names(certificate)
         key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)

@@ -64,7 +64,7 @@ def report_internal_error(log: Logger, unit: str, error: Exception) -> None:
     if isinstance(cause, MemoryError):
         raise error
     place = f"{unit} {type(cause).__name__} {_innermost_line(cause)}"
-    log.internal_error(place, lambda: _describe(unit, error, cause), now_ns=time.monotonic_ns())
+    log.internal_error(place, lambda: describe_error(unit, error, cause), now_ns=time.monotonic_ns())
     append_to_report_file(unit, error, on_error=log.warn)
 
 
@@ -73,7 +73,7 @@ def append_to_report_file(unit: str, error: BaseException, *, on_error: Callable
     if path := os.environ.get(REPORT_FILE_VARIABLE):
         try:
             with open(path, "ab") as file:
-                file.write("\n".join([*_describe(unit, error, error), ""]).encode(errors="backslashreplace"))
+                file.write("\n".join([*describe_error(unit, error, error), ""]).encode(errors="backslashreplace"))
         except OSError as failure:
             on_error(f"Cannot write to {REPORT_FILE_VARIABLE}: {failure}")
 
@@ -85,7 +85,7 @@ def _innermost_line(error: Exception) -> str:
     return "" if entry is None else f"{entry.tb_frame.f_code.co_filename}:{entry.tb_lineno}"
 
 
-def _describe(unit: str, error: BaseException, cause: BaseException) -> list[str]:
+def describe_error(unit: str, error: BaseException, cause: BaseException) -> list[str]:
     """Return a summary and the traceback. The lines are cut short, because a message can quote a whole payload."""
     import traceback  # Lazy import: only needed after an error.
 

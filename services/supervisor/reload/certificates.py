@@ -8,16 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.config.errors import ConfigError
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
+from services.shared.config.pem import PemError
 from services.shared.config.schema.tls import TlsFileError, check_tls_files
 from services.shared.config.tls_blocks import list_roles, list_tls_blocks, map_tls_blocks
 from services.shared.config.units import SECOND
 from services.shared.net.tls_files import load_roots
 from services.supervisor.reload.result import CertificateRejectedError, ReloadError, ReloadResult
 
-INTERVAL_NS: Final = SECOND
 RETRY_NS: Final = 60 * SECOND
 """Rejected files are checked again at this interval, because a certificate may not have been valid yet."""
 
@@ -34,45 +33,45 @@ def check_changed_files(options: Options, *, in_use: Options, wall_ns: int) -> N
                 roles=list_roles(options, tls),
                 in_use=old_blocks,
                 now_s=wall_ns // SECOND,
-                system_roots=lambda: load_roots(TlsOptions()),
+                system_roots=_load_system_roots,
             )
         except RenewalError as error:
             raise CertificateRejectedError(str(error)) from None
 
 
+def _load_system_roots() -> list[bytes]:
+    try:
+        return load_roots(TlsOptions())
+    except PemError:
+        return []  # Here they only stand for what clients trust. A block that needs them is rejected by its own check.
+
+
 class CertificateWatch:
-    """Compares the files with the contents in use. `check_options` raises ConfigError if a role would refuse them.
+    """Compares the files with the contents in use. `check_options` raises ReloadError if a role would refuse them.
 
     Contents are compared, and not timestamps, so it does not matter how a file or a link to it was replaced.
     """
 
     def __init__(self, *, read_file: Callable[[str], bytes], check_options: Callable[[Options], None]) -> None:
-        self.due_ns = 0
-        self.error = ""
-        """Why the files on disk are not in use, if they were rejected."""
+        self.has_changes = False
+        """Whether the last poll found files that differ from those in use."""
         self._read_file = read_file
         self._check_options = check_options
         self._seen: dict[str, bytes | None] = {}
         self._retry_ns = 0
 
     def poll(self, options: Options, *, now_ns: int, wall_ns: int) -> ReloadResult | None:
-        """Return the options with renewed files, if there are any. Call when `due_ns` is reached."""
-        self.due_ns = now_ns + INTERVAL_NS
+        """Return the options with renewed files, if there are any. Raise ReloadError if they are rejected."""
         in_use = [file for tls in list_tls_blocks(options) for file in tls.files]
         previous, self._seen = self._seen, {path: self._read(path) for path in {file.path for file in in_use}}
         changed = sorted({file.path for file in in_use if self._seen[file.path] != file.content})
-        if not changed:
-            self.error, self._retry_ns = "", 0
-        elif self._seen != previous:
+        self.has_changes = bool(changed)
+        if not changed or self._seen != previous:
             # A certificate and its key are written one after the other, so they must first stay the same for a while.
             self._retry_ns = 0
         elif now_ns >= self._retry_ns:
-            try:
-                renewed = self._renew(options, wall_ns)
-            except ReloadError as error:
-                self.error, self._retry_ns = str(error), now_ns + RETRY_NS
-                return None
-            self.error = ""
+            self._retry_ns = now_ns + RETRY_NS
+            renewed = self._renew(options, wall_ns)
             return ReloadResult(options=renewed, lines=(f"Reloaded TLS files: {', '.join(changed)}",))
         return None
 
@@ -85,10 +84,7 @@ class CertificateWatch:
     def _renew(self, options: Options, wall_ns: int) -> Options:
         renewed = map_tls_blocks(options, self._renew_block)
         check_changed_files(renewed, in_use=options, wall_ns=wall_ns)
-        try:
-            self._check_options(renewed)
-        except ConfigError as error:
-            raise ReloadError(str(error)) from None
+        self._check_options(renewed)
         return renewed
 
     def _renew_block(self, tls: TlsOptions) -> TlsOptions:

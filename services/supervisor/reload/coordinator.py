@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -10,11 +12,12 @@ from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
 from services.shared.process.control import ApplyJwts, ChangeAccounts, Reload, ReloadRejections
+from services.shared.telemetry.boundary import append_to_report_file, describe_error
 from services.shared.telemetry.log import Level
 from services.supervisor.lifecycle.role_process import RoleProcess
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.reload.reloader import Reloader
-from services.supervisor.reload.result import ReloadError, ReloadResult
+from services.supervisor.reload.result import InternalReloadError, ReloadError, ReloadResult
 from services.supervisor.status_files import StatusFiles
 
 if TYPE_CHECKING:
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
 
 RELOAD_TIMEOUT_NS: Final = 2_000_000_000
 """How long to wait for the roles before treating a reload as complete."""
+WATCH_INTERVAL_NS: Final = 1_000_000_000
 
 
 Requester = Callable[[str], None]
@@ -77,6 +81,7 @@ class ReloadCoordinator:
         self._monotonic_ns = monotonic_ns
         self._pending: PendingReload | None = None
         self._certificates: CertificateWatch | None = None
+        self._watch_due_ns: int | None = None
         self._rejections = ReloadRejections()
 
     @property
@@ -86,23 +91,19 @@ class ReloadCoordinator:
 
     def reload(self, requester: Requester | None = None) -> None:
         """Reread the configuration. The outcome is logged and sent to `requester`."""
-        try:
+        with self._boundary("a reload", on_failure=partial(self._reject_reload, requester)):
             reloaded = self.reloader.reload(wall_ns=self._wall_ns())
-        except ReloadError as error:
-            self._log.write("ERR", f"Failed to reload server configuration: {str(error).rstrip()}")
-            self._report(replace(self._rejections, reload_error=error.summary))
-            self._respond(requester, error=str(error))
-            return
-        self._report(replace(self._rejections, reload_error=""))
-        self._broadcast(reloaded, requester)
+            self._report(replace(self._rejections, reload_error=""))
+            self._broadcast(reloaded, requester)
 
     def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
-        updated = self.reloader.update_accounts(request.tokens, request.parsed)
-        if self._pending is None and updated.changes is not None and not updated.changes.names:
-            self._respond(requester)
-        else:
-            self._broadcast(updated, requester)
+        with self._boundary("an update of accounts", on_failure=partial(self._reject_accounts, requester)):
+            updated = self.reloader.update_accounts(request.tokens, request.parsed)
+            if self._pending is None and updated.changes is not None and not updated.changes.names:
+                self._respond(requester)
+            else:
+                self._broadcast(updated, requester)
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         if self._pending is not None:
@@ -120,27 +121,57 @@ class ReloadCoordinator:
     def next_deadline_ns(self) -> int | None:
         if self._pending is not None:
             return self._pending.deadline_ns
-        return None if self._certificates is None else self._certificates.due_ns
+        return self._watch_due_ns
 
     def poll(self, now_ns: int) -> None:
         """Complete the pending reload if every role has applied it or its deadline has passed. Watch the certificates."""
         if self._pending is not None and self._pending.is_complete(now_ns=now_ns):
             self._complete(self._pending)
         if not self.options.fleet.reload_certificates:
-            self._certificates = None
-            self._report_certificates("")
-            return
-        watch = self._certificates = self._certificates or self.reloader.watch_certificates()
-        if now_ns >= watch.due_ns:
-            if renewed := watch.poll(self.options, now_ns=now_ns, wall_ns=self._wall_ns()):
-                self.reloader.replace_options(renewed.options)
-                self._broadcast(renewed, None, only_certificates=True)
-            self._report_certificates(watch.error)
+            self._certificates = self._watch_due_ns = None
+            self._report(replace(self._rejections, certificate_error=""))
+        elif self._watch_due_ns is None or now_ns >= self._watch_due_ns:
+            self._watch_due_ns = now_ns + WATCH_INTERVAL_NS
+            with self._boundary("a certificate renewal", on_failure=self._reject_certificates):
+                self._renew_certificates(now_ns)
 
-    def _report_certificates(self, error: str) -> None:
-        if error and error != self._rejections.certificate_error:
-            self._log.write("ERR", f"Failed to reload TLS files, keeping the current ones: {error}")
-        self._report(replace(self._rejections, certificate_error=error))
+    def _renew_certificates(self, now_ns: int) -> None:
+        watch = self._certificates = self._certificates or self.reloader.watch_certificates()
+        if renewed := watch.poll(self.options, now_ns=now_ns, wall_ns=self._wall_ns()):
+            self.reloader.replace_options(renewed.options)
+            self._broadcast(renewed, None, only_certificates=True)
+        if renewed or not watch.has_changes:
+            self._report(replace(self._rejections, certificate_error=""))
+
+    @contextmanager
+    def _boundary(self, unit: str, *, on_failure: Callable[[ReloadError], None]) -> Iterator[None]:
+        """Pass any exception to `on_failure`. The options are replaced only after every step that reads or checks them."""
+        try:
+            yield
+        except ReloadError as error:
+            on_failure(error)
+        except BaseException as error:  # A panic in a Rust library is not an `Exception`. Signals raise nothing here.
+            append_to_report_file(unit, error, on_error=partial(self._log.write, "WRN"))
+            on_failure(InternalReloadError(error, describe_error(unit, error, error)))
+
+    def _log_failure(self, what: str, error: ReloadError) -> None:
+        for line in error.traceback if isinstance(error, InternalReloadError) else ():
+            self._log.write("ERR", line)
+        self._log.write("ERR", f"{what}: {str(error).rstrip()}")
+
+    def _reject_reload(self, requester: Requester | None, error: ReloadError) -> None:
+        self._log_failure("Failed to reload server configuration", error)
+        self._report(replace(self._rejections, reload_error=error.summary))
+        self._respond(requester, error=str(error))
+
+    def _reject_accounts(self, requester: Requester, error: ReloadError) -> None:
+        self._log_failure("Failed to update accounts, keeping the current ones", error)
+        self._respond(requester, error=str(error))
+
+    def _reject_certificates(self, error: ReloadError) -> None:
+        if str(error) != self._rejections.certificate_error:
+            self._log_failure("Failed to reload TLS files, keeping the current ones", error)
+        self._report(replace(self._rejections, certificate_error=str(error)))
 
     def _report(self, rejections: ReloadRejections) -> None:
         if rejections != self._rejections:
@@ -160,7 +191,9 @@ class ReloadCoordinator:
         for line in changes:
             self._log.write(reloaded.level, line)
         if reloaded.changes is None:
-            self._status_files.apply_reload(reloaded.options)
+            # The options are in force, so the roles must get them in any case.
+            with self._boundary("a reload", on_failure=partial(self._log_failure, "Failed to write the status files")):
+                self._status_files.apply_reload(reloaded.options)
         loaded_at_ns = self._wall_ns()
         self._pending = PendingReload(
             roles=set(self._running),

@@ -60,12 +60,14 @@ class Reloader:
         self._reload_config = reload_config
 
     def reload(self, *, wall_ns: int) -> ReloadResult:
-        """Reload the configuration and reconfigure the log. On ReloadError, nothing has changed."""
+        """Reload the configuration and reconfigure the log. After any exception, nothing has changed."""
         reloaded = self._reload_config(self.options)
         if list_tls_blocks(reloaded.options):
             from services.supervisor.reload.certificates import check_changed_files  # Lazy import: needs TLS.
 
             check_changed_files(reloaded.options, in_use=self.options, wall_ns=wall_ns)
+        if reloaded.options != self.options:
+            self._check_roles(reloaded.options)
         if reloaded.options.log != self.options.log:
             try:
                 self._log.reconfigure(reloaded.options.log)
@@ -74,6 +76,13 @@ class Reloader:
         self.replace_options(reloaded.options)
         self._files = reloaded.files
         return reloaded
+
+    def _check_roles(self, options: Options) -> None:
+        """Raise ReloadError if a role would refuse the options, so that no other role applies them."""
+        try:
+            self._check_options(options)
+        except ConfigError as error:
+            raise ReloadError(str(error)) from None
 
     def compare_with_files(self) -> ConfigChanges:
         """Return what a reload would do. Call this only in a child process, because it uses up a reload's state."""
@@ -136,16 +145,17 @@ class Reloader:
 
         from services.supervisor.reload.certificates import CertificateWatch
 
-        return CertificateWatch(read_file=lambda path: Path(path).read_bytes(), check_options=self._check_options)
+        return CertificateWatch(read_file=lambda path: Path(path).read_bytes(), check_options=self._check_roles)
 
     def update_accounts(self, tokens: Mapping[str, str], parsed: Iterable[AccountOptions] = ()) -> ReloadResult:
         """Apply account JWTs, keyed by account name. An empty JWT removes the account."""
-        if self._accounts is None:
+        accounts, self._accounts = self._accounts, None  # An exception may leave it half changed.
+        if accounts is None:
             # Imported lazily: only needed with a resolver.
             from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 
-            self._accounts = LoadedAccounts(self.options)
-        changes = self._accounts.update(tokens, parsed)
-        self.options = self._accounts.options
+            accounts = LoadedAccounts(self.options)
+        changes = accounts.update(tokens, parsed)
+        self.options, self._accounts = accounts.options, accounts
         line = f"Accounts updated: {len(changes.accounts)}, removed: {len(changes.removed)}"
         return ReloadResult(options=self.options, lines=(line,), level="DBG", changes=changes)

@@ -45,6 +45,18 @@ class CertificateRejectedError(ReloadError):
         return f"of {self}"
 
 
+class InternalReloadError(ReloadError):
+    """An unexpected exception has ended the reload. `traceback` holds the lines for the log."""
+
+    def __init__(self, cause: BaseException, traceback: list[str]) -> None:
+        super().__init__(f"internal error ({type(cause).__name__}); see the server log")
+        self.traceback = traceback
+
+    @property
+    def summary(self) -> str:
+        return f"of an {self}"
+
+
 class RestartNeededError(ReloadError):
     """The new `options` are valid, but only a restart can apply them."""
 

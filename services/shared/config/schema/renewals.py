@@ -16,16 +16,25 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.pem import has_broken_block, parse_certificates
+from services.shared.identity.certificates import malformed_errors, with_readable_names
 
 
 class RenewalError(Exception):
     """The message names the file and what a client would find wrong with it."""
 
 
+class _Certificate(NamedTuple):
+    """A certificate as it was signed, and its names."""
+
+    signed: x509.Certificate
+    subject: x509.Name
+    issuer: x509.Name
+
+
 class _Path(NamedTuple):
     """The certificates from the leaf on, each issued by the next, and whether one of the roots has issued the last."""
 
-    certificates: list[x509.Certificate]
+    certificates: list[_Certificate]
     is_trusted: bool
 
 
@@ -68,43 +77,44 @@ def _is_same_block(old: TlsOptions, new: TlsOptions) -> bool:
     return (old.certificates, old.ca_file) == (new.certificates, new.ca_file)
 
 
-def _load(pem: bytes) -> list[x509.Certificate]:
+def _load(pem: bytes) -> list[_Certificate]:
     return _parse(parse_certificates(pem))
 
 
-def _parse(ders: Sequence[bytes]) -> list[x509.Certificate]:
+def _parse(ders: Sequence[bytes]) -> list[_Certificate]:
     """Leave out those that this library finds irregular, because the TLS library may accept them."""
     certificates = []
     for der in ders:
         try:
-            certificates.append(x509.load_der_x509_certificate(der))
-        except (ValueError, x509.InvalidVersion):
+            readable = with_readable_names(signed := x509.load_der_x509_certificate(der))
+            certificates.append(_Certificate(signed, readable.subject, readable.issuer))
+        except malformed_errors():
             continue
     return certificates
 
 
-def _read(tls: TlsOptions, path: str) -> list[x509.Certificate]:
+def _read(tls: TlsOptions, path: str) -> list[_Certificate]:
     return _load(next((file.content for file in tls.files if file.path == path), b""))
 
 
-def _find_invalidity(certificate: x509.Certificate, now: datetime) -> str:
-    if now > certificate.not_valid_after_utc:
-        return f"expired at {certificate.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}"
-    if now < certificate.not_valid_before_utc:
-        return f"is not valid before {certificate.not_valid_before_utc:%Y-%m-%dT%H:%M:%SZ}"
+def _find_invalidity(certificate: _Certificate, now: datetime) -> str:
+    if now > certificate.signed.not_valid_after_utc:
+        return f"expired at {certificate.signed.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}"
+    if now < certificate.signed.not_valid_before_utc:
+        return f"is not valid before {certificate.signed.not_valid_before_utc:%Y-%m-%dT%H:%M:%SZ}"
     return ""
 
 
-def _check_bundle(bundle: Sequence[x509.Certificate], now: datetime) -> None:
+def _check_bundle(bundle: Sequence[_Certificate], now: datetime) -> None:
     if bundle and all(_find_invalidity(each, now) for each in bundle):
         raise RenewalError(f"no CA certificate is valid now; the first {_find_invalidity(bundle[0], now)}")
 
 
-def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+def _has_issued(issuer: _Certificate, certificate: _Certificate) -> bool:
     if issuer.subject != certificate.issuer:
         return False
     try:
-        certificate.verify_directly_issued_by(issuer)
+        certificate.signed.verify_directly_issued_by(issuer.signed)
     except InvalidSignature:
         return False
     except (UnsupportedAlgorithm, TypeError, ValueError):
@@ -112,7 +122,7 @@ def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     return True
 
 
-def _build_path(chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], now: datetime) -> _Path:
+def _build_path(chain: Sequence[_Certificate], roots: Sequence[_Certificate], now: datetime) -> _Path:
     """Follow the issuers, and prefer valid ones. Certificates after a trusted root do not matter to a client."""
     path, rest = [chain[0]], sorted(chain[1:], key=lambda each: bool(_find_invalidity(each, now)))
     while not any(_has_issued(root, path[-1]) and not _find_invalidity(root, now) for root in roots):
@@ -123,18 +133,18 @@ def _build_path(chain: Sequence[x509.Certificate], roots: Sequence[x509.Certific
     return _Path(path, True)
 
 
-def _allows(certificate: x509.Certificate, role: str) -> bool:
+def _allows(certificate: _Certificate, role: str) -> bool:
     try:
-        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+        usages = with_readable_names(certificate.signed).extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return True
+    except malformed_errors():
         return True
     wanted = ExtendedKeyUsageOID.SERVER_AUTH if role == "server" else ExtendedKeyUsageOID.CLIENT_AUTH
     return wanted in usages or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages
 
 
-def _list_lost_roles(
-    roles: Sequence[str], *, new: Sequence[x509.Certificate], old: Sequence[x509.Certificate]
-) -> list[str]:
+def _list_lost_roles(roles: Sequence[str], *, new: Sequence[_Certificate], old: Sequence[_Certificate]) -> list[str]:
     return [role for role in roles if new and old and _allows(old[0], role) and not _allows(new[0], role)]
 
 

@@ -12,9 +12,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID as Oid
 
+from services.router.ocsp.responses import describe, must_staple
 from services.shared.identity.certificates import PeerCertificate, parse_certificate
 from services.shared.identity.distinguished_names import parse_name
 from services.shared.identity.errors import CertificateError
+from tests.kit.pki import LOOPBACK, in_latin_1, issue
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 Rdn = tuple[tuple[x509.ObjectIdentifier, str], ...]
@@ -121,3 +123,13 @@ def test_key_and_certificate_digests() -> None:
 def test_malformed_certificate_is_rejected(encoded: bytes) -> None:
     with pytest.raises(CertificateError, match="cannot read the peer certificate"):
         parse_certificate(encoded)
+
+
+def test_latin_1_names_are_read_also_in_extensions() -> None:
+    name = x509.DirectoryName(x509.Name([x509.NameAttribute(Oid.COMMON_NAME, "Z?rich")]))
+    issued = in_latin_1(issue("Z?rich", LOOPBACK, x509.AuthorityKeyIdentifier(b"\x30\x99", [name], 1)))
+    encoded = issued.certificate.public_bytes(Encoding.DER)
+    certificate = parse_certificate(encoded)
+    assert (certificate.subject, certificate.dns_names) == ("CN=Zürich", ("localhost",))
+    assert certificate.cert_sha256 == hashlib.sha256(encoded).hexdigest()
+    assert describe(encoded).issuer == "CN=Zürich" and not must_staple(encoded)
