@@ -53,7 +53,7 @@ class LeaderTracker:
         self._on_change(group)
 
     def _record_step_down(self, group: int) -> None:
-        now_ns, step_downs = time.time_ns(), self._step_downs
+        now_ns, step_downs = time.monotonic_ns(), self._step_downs
         step_downs.pop(group, None)
         step_downs[group] = now_ns
         while step_downs[oldest := next(iter(step_downs))] + STEP_DOWN_MEMORY_NS < now_ns:
@@ -120,7 +120,7 @@ class LeaderTracker:
         return self.local_id not in peers and not self.leader_of(group) and self._recently_stepped_down(group)
 
     def _recently_stepped_down(self, group: int) -> bool:
-        is_recent = time.time_ns() < self._step_downs.get(group, 0) + STEP_DOWN_MEMORY_NS
+        is_recent = group in self._step_downs and time.monotonic_ns() < self._step_downs[group] + STEP_DOWN_MEMORY_NS
         return is_recent and not self.is_leader(group)
 
     async def wait_for_leader(self, group: int, *, timeout_s: float) -> int:

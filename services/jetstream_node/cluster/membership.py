@@ -85,9 +85,9 @@ class Membership:
         if announcement.has_gateway:
             self._publisher.broadcast(self._publisher.subjects.domain_hello, data)
 
-    async def wait_changed(self, *, timeout_s: float) -> None:
+    async def wait_changed(self, *, deadline: float) -> None:
         """Wait until a peer's announcement changes or `announce` is called."""
-        with trio.move_on_after(timeout_s):
+        with trio.move_on_at(deadline):
             await self._changed.wait()
         self._changed = trio.Event()
 

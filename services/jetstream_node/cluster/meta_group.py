@@ -108,7 +108,7 @@ class MetaGroup:
                 if reason != warned:
                     warned = reason
                     self._log.warn(f"Waiting for {reason}")
-            await self._nodes.wait_changed(timeout_s=find_next_tick(ANNOUNCE_INTERVAL_S) - trio.current_time())
+            await self._nodes.wait_changed(deadline=find_next_tick(ANNOUNCE_INTERVAL_S))
 
     def forbid_bootstrap(self) -> None:
         """Never form or join a meta group, because nats-server runs JetStream in this cluster."""

@@ -33,6 +33,7 @@ from services.shared.engine.handover import Admission
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome, ReloadRejections
 from services.shared.process.role_plan import RolePlan
+from services.shared.process.ticks import deadline_after
 from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
 from services.shared.system.jetstream_status import parse_jetstream_summary
 from services.shared.system.server_info import ServerBlock, server_info
@@ -228,7 +229,7 @@ class SystemService:
     async def _run_heartbeat(self) -> None:
         while True:
             due_ns = self.events.tick(now_ns=time.monotonic_ns())
-            await trio.sleep(max(due_ns - time.monotonic_ns(), 0) / 1e9)
+            await trio.sleep_until(deadline_after(due_ns - time.monotonic_ns()))
 
     def flush(self, *, from_engine: bool = False) -> None:
         """Publish queued system events. Set `from_engine` only if all of them originated in the engine."""

@@ -13,3 +13,8 @@ def find_next_tick(interval_s: float) -> float:
 async def wait_for_tick(interval_s: float) -> None:
     """Sleep for at most `interval_s`, and wake together with the other tasks that are due then."""
     await trio.sleep_until(find_next_tick(interval_s))
+
+
+def deadline_after(duration_ns: int) -> float:
+    """Return a deadline on trio's clock for a time on another clock. A negative duration gives one that has passed."""
+    return trio.current_time() + duration_ns / 1e9

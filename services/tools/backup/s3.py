@@ -156,7 +156,7 @@ class S3Storage:
                 raise CommandError(cause)
             if pause_s == PAUSE_S_MIN and not self._has_given_up:
                 progress(f"  warning: {cause}; trying again for up to {RETRY_FOR_S:.0f} s")
-            left_s = deadline_s - time.monotonic()
+            left_s = max(deadline_s - time.monotonic(), 0)
             if self._has_given_up or left_s <= 0 or TERMINATING.wait(min(random.uniform(pause_s / 2, pause_s), left_s)):
                 self._has_given_up = True  # what remains is the clean-up, which must not take as long again
                 raise OutageError(cause)

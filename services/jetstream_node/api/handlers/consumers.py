@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import trio
@@ -163,8 +164,8 @@ class ConsumerHandlers:
 
     async def _wait_for_limits(self, stream: Stream, index: ConsumerIndex, coming: ComingLimits) -> None:
         """Wait until an update of `consumer_limits` is applied, or has most likely failed."""
-        timeout_s = max(coming.deadline_s - trio.current_time(), 0.0)
-        await self._meta.wait_for(lambda: stream.assignment.version > coming.version, timeout_s=timeout_s)
+        with trio.move_on_at(coming.deadline_s):
+            await self._meta.wait_for(lambda: stream.assignment.version > coming.version, timeout_s=math.inf)
         if index.coming_limits is coming:
             index.coming_limits = None
 

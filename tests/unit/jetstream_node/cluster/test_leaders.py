@@ -50,7 +50,7 @@ async def test_wait_for_leader_times_out() -> None:
 
 def test_step_down_is_remembered_for_as_long_as_a_request_waits() -> None:
     leaders = LeaderTracker(1)
-    with patch.object(time, "time_ns") as clock:
+    with patch.object(time, "monotonic_ns") as clock:
         for group, now_ns in ((7, 1), (8, STEP_DOWN_MEMORY_NS), (9, STEP_DOWN_MEMORY_NS + 2)):
             clock.return_value = now_ns
             leaders.update(group, 1, term=4)
