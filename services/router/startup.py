@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import os
-import time
 from typing import Final
 
 from services.router.accounts.import_installer import ImportInstaller
@@ -32,11 +31,13 @@ from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
+from services.shared.config.units import SECOND
 from services.shared.engine.limits import engine_limits, io_pool_size
 from services.shared.engine.native import ForwardingEngine
 from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
+from services.shared.process.wall_clock import STEP_MEMORY_NS, WALL_CLOCK
 from services.shared.telemetry.log import Logger
 
 _ROUTER_ID_BYTES: Final = 6
@@ -88,12 +89,19 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         register_accounts(
             engine, build_pool_config(enabled_cluster(plan.options), accounts, system), accounts, system, numbers
         )
-    imports = ImportInstaller(engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: int(time.time()))
+    WALL_CLOCK.on_step = lambda step_ns: log.warn(
+        f"The wall clock has stepped by {step_ns / SECOND:+.0f} s. For {STEP_MEMORY_NS // SECOND // 60} minutes, or until "
+        "it is undone, the step makes no expired JWT valid again and ages no MQTT session"
+    )
+    WALL_CLOCK.readings_ns()  # A step can only be noticed after a first reading.
+    imports = ImportInstaller(
+        engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: WALL_CLOCK.now_ns() // SECOND
+    )
     imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
     logins = Logins(
-        engine, log, wall_ns=time.time_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
+        engine, log, wall_ns=WALL_CLOCK.now_ns, user_counts=UserCounts(int.from_bytes(entropy[-_ROUTER_ID_BYTES:]))
     )
     connect_handler = ConnectHandler(
         engine=engine,

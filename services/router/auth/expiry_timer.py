@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import math
-import time
 from typing import Final
 
 import trio
 
 from services.router.accounts.import_installer import ImportInstaller
 from services.router.auth.expiry_queue import ExpiryQueue
+from services.shared.config.units import SECOND
 from services.shared.engine.native import ForwardingEngine
+from services.shared.process.ticks import deadline_after
+from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 
-POLL_INTERVAL_S: Final = 30.0
+POLL_INTERVAL_NS: Final = 30 * SECOND
 """Maximum sleep, so that wall-clock adjustments are noticed."""
 
 
@@ -24,12 +26,9 @@ async def close_expired_connections(expiries: ExpiryQueue, engine: ForwardingEng
         earlier = trio.Event()
         expiries.on_earlier_deadline = earlier.set
         next_ns = expiries.next_ns()
-        wait_s = (
-            POLL_INTERVAL_S if next_ns is None else min(max((next_ns - time.time_ns()) / 1e9, 0.0), POLL_INTERVAL_S)
-        )
-        with trio.move_on_after(wait_s):
+        with trio.move_on_at(deadline_after(POLL_INTERVAL_NS) if next_ns is None else _next_check(next_ns)):
             await earlier.wait()
-        for cid, text in expiries.pop_expired(time.time_ns()):
+        for cid, text in expiries.pop_expired(WALL_CLOCK.now_ns()):
             log.debug(f"cid:{cid} - {text}")
             engine.close(cid, errors.CLOSES[text], text)
 
@@ -41,5 +40,9 @@ async def follow_activation_periods(imports: ImportInstaller) -> None:
         scheduled = trio.Event()
         imports.on_schedule = scheduled.set
         next_s = imports.next_change_s()
-        with trio.move_on_after(math.inf if next_s is None else min(max(next_s - time.time(), 0.0), POLL_INTERVAL_S)):
+        with trio.move_on_at(math.inf if next_s is None else _next_check(next_s * SECOND)):
             await scheduled.wait()
+
+
+def _next_check(wall_ns: int) -> float:
+    return deadline_after(min(wall_ns - WALL_CLOCK.now_ns(), POLL_INTERVAL_NS))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
@@ -18,6 +17,8 @@ from services.router.mqtt.consumers import Consumers
 from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
 from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
 from services.shared.engine.mqtt import SessionRequest
+from services.shared.process.ticks import deadline_after
+from services.shared.process.wall_clock import WALL_CLOCK
 
 CLAIM_ATTEMPTS: Final = 10
 NEW_SESSIONS_MIN: Final = 8
@@ -67,7 +68,22 @@ class SessionLocks:
 
 
 def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
+    """Return the time for a new stamp."""
+    return WALL_CLOCK.now_ns() // 1_000_000
+
+
+def _now_for(state: State) -> int:
+    """Return the time by which a closed session is aged."""
+    return WALL_CLOCK.now_for(state.closed_ms * 1_000_000) // 1_000_000
+
+
+def _closed(state: State) -> State:
+    return replace(state, closed_ms=state.closed_ms or wall_ms())
+
+
+def find_deadline(state: State) -> float | None:
+    """Return when the will or the expiry of a closed session is due, on trio's clock."""
+    return None if state.due_ms is None else deadline_after((state.due_ms + 1 - _now_for(state)) * 1_000_000)
 
 
 def router_subject(router_id: str) -> str:
@@ -94,6 +110,12 @@ class Claim(NamedTuple):
     lease: Lease
     is_resumed: bool
     rejection: str = ""
+
+
+class NotDue(NamedTuple):
+    """A session without an owner needs nothing before `deadline`, or never if that is None."""
+
+    deadline: float | None
 
 
 class Ownership:
@@ -137,8 +159,8 @@ class Ownership:
         raise ConflictError
 
     async def _replace(self, key: str, request: SessionRequest, old: State | None, *, seq: int) -> Claim:
-        now_ms = wall_ms()
-        old = old and replace(old, closed_ms=old.closed_ms or now_ms)
+        old = old and _closed(old)
+        now_ms = _now_for(old) if old else 0
         resumed = None if old is None or request.clean_start or old.is_expired(now_ms) else old
         state = State(
             format=FORMAT,
@@ -172,22 +194,21 @@ class Ownership:
             await self._delete_details(lease, stored)
         return SubscriptionList(format=FORMAT, id=lease.state.id)
 
-    async def adopt(self, key: str, *, owner: str) -> Lease | None:
+    async def adopt(self, key: str, *, owner: str) -> Lease | NotDue | None:
         """Claim a session without a connection, if `owner` still has it. With no owner, something must be due."""
         record = await self._store.read(STATE + key)
-        state, now_ms = decode_record(record.payload, State), wall_ms()
-        if (
-            state is None
-            or state.owner != owner
-            or not (owner or state.is_will_due(now_ms) or state.is_expired(now_ms))
-        ):
+        state = decode_record(record.payload, State)
+        if state is None or state.owner != owner:
             return None
-        state = replace(state, owner=self._router_id, closed_ms=state.closed_ms or now_ms)
+        now_ms = _now_for(state)
+        if not (owner or state.is_will_due(now_ms) or state.is_expired(now_ms)):
+            return NotDue(find_deadline(state))
+        state = replace(_closed(state), owner=self._router_id)
         return Lease(key=key, seq=record.seq, state=state, has_details=True)
 
-    async def release(self, lease: Lease) -> int | None:
+    async def release(self, lease: Lease) -> float | None:
         """Do what is due for a closed session, and give it up. Return when more is due. May be repeated after an error."""
-        now_ms = wall_ms()
+        now_ms = _now_for(lease.state)
         is_expired = lease.state.is_expired(now_ms)
         if lease.state.is_will_due(now_ms) or (is_expired and lease.has_details):
             await self._save(lease)  # fails unless this router still owns the session
@@ -198,7 +219,7 @@ class Ownership:
             await self._store.replace(
                 STATE + lease.key, msgspec.json.encode(replace(lease.state, owner="")), seq=lease.seq
             )
-            return lease.state.due_ms
+            return find_deadline(lease.state)
         if lease.has_details:
             await self._delete_details(lease, await self._read_subscriptions(lease))
         await self._store.replace(STATE + lease.key, b"", seq=lease.seq)

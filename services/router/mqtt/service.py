@@ -15,7 +15,7 @@ from services.router.mqtt.account import Account
 from services.router.mqtt.client import RESPONSE_TAG
 from services.router.mqtt.connection import Connection, ConsumerDeleted, Context
 from services.router.mqtt.consumers import SHARED_PREFIX, session_of
-from services.router.mqtt.ownership import router_subject, wall_ms
+from services.router.mqtt.ownership import router_subject
 from services.router.mqtt.records import State
 from services.router.mqtt.settings import compile_settings
 from services.router.mqtt.streams import MESSAGES, STREAMS
@@ -26,6 +26,7 @@ from services.shared.engine.messages import Message
 from services.shared.engine.mqtt import MqttSettings, SessionEnded, SessionRequested
 from services.shared.engine.native import MqttEngine
 from services.shared.net.replies import PendingRequests
+from services.shared.process.wall_clock import WALL_CLOCK
 from services.shared.telemetry.boundary import Boundary
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -145,7 +146,7 @@ class MqttService:
 
     async def _set_clock(self) -> None:
         while True:
-            self._engine.set_wall_clock(wall_ms())
+            self._engine.set_wall_clock([each // 1_000_000 for each in WALL_CLOCK.readings_ns()])
             await trio.sleep(CLOCK_INTERVAL_S)
 
     async def _publish_will(self, account: int, state: State) -> None:

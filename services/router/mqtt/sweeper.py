@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from services.router.mqtt.client import Client, ConflictError, StoreError
-from services.router.mqtt.ownership import Ownership, SessionLocks, router_subject, wall_ms
+from services.router.mqtt.ownership import NotDue, Ownership, SessionLocks, find_deadline, router_subject
 from services.router.mqtt.records import State, decode_record
 from services.router.mqtt.store import STATE, Record, SessionStore
 from services.shared.telemetry.boundary import Boundary, report_internal_error
@@ -64,15 +64,15 @@ class Sweeper:
         self._prefix = ""
         self._seq = 0
         self._owners: dict[str, str] = {}
-        self._due_ms: dict[str, int] = {}
+        self._deadlines: dict[str, float] = {}
         self._probes: dict[str, int] = {}
         self._pause = trio.CancelScope()
 
-    def schedule(self, key: str, due_ms: int | None) -> None:
-        """Note when a session that this router has just released is due."""
-        if due_ms is not None:
-            self._due_ms[key] = due_ms
-            self._pause.deadline = min(self._pause.deadline, _to_trio_time(due_ms))
+    def schedule(self, key: str, deadline: float | None) -> None:
+        """Note when a session that this router has just released is due, on trio's clock."""
+        if deadline is not None:
+            self._deadlines[key] = deadline
+            self._pause.deadline = min(self._pause.deadline, _after_pause(deadline))
 
     async def follow(self, is_needed: Callable[[], bool]) -> None:
         """Read new states and check their owners, until cancelled."""
@@ -90,17 +90,17 @@ class Sweeper:
     async def run_timers(self) -> None:
         """Work on the sessions that are due, until cancelled."""
         while True:
-            now_ms = wall_ms()
-            await self._settle({key: "" for key, due_ms in self._due_ms.items() if due_ms <= now_ms})
+            now = trio.current_time()
+            await self._settle({key: "" for key, deadline in self._deadlines.items() if deadline <= now})
             self._pause = trio.CancelScope()
-            if self._due_ms:
-                self._pause.deadline = _to_trio_time(min(self._due_ms.values()))
+            if self._deadlines:
+                self._pause.deadline = _after_pause(min(self._deadlines.values()))
             with self._pause:
                 await trio.sleep_forever()
 
     async def _read_states(self) -> None:
         if self._prefix != self._store.prefix:  # the stream was deleted and created again
-            self._prefix, self._seq, self._owners, self._due_ms = self._store.prefix, 0, {}, {}
+            self._prefix, self._seq, self._owners, self._deadlines = self._store.prefix, 0, {}, {}
         is_asked = False
         async for record in self._store.read_all(f"{STATE}*", after=self._seq):
             self._seq, key = record.seq, record.name.removeprefix(STATE)
@@ -116,7 +116,7 @@ class Sweeper:
 
     def _note_state(self, key: str, record: Record) -> None:
         self._owners.pop(key, None)
-        self._due_ms.pop(key, None)
+        self._deadlines.pop(key, None)
         try:
             state = decode_record(record.payload, State)
         except StoreError as error:
@@ -127,7 +127,7 @@ class Sweeper:
         if state is not None and state.owner:
             self._owners[key] = sys.intern(state.owner)
         elif state is not None:
-            self.schedule(key, state.due_ms)
+            self.schedule(key, find_deadline(state))
 
     async def _check_owners(self) -> None:
         others = set(self._owners.values()) - {self._router_id}
@@ -167,18 +167,22 @@ class Sweeper:
                 nursery.start_soon(work)
 
     async def _settle_one(self, key: str, owner: str) -> None:
-        sweep, retry_ms = _Sweep(), wall_ms() + int(INTERVAL_S * 1000)
-        is_due = self._due_ms.get(key, retry_ms) <= wall_ms()
+        sweep, now = _Sweep(), trio.current_time()
+        retry_at = now + INTERVAL_S
+        is_due = self._deadlines.get(key, retry_at) <= now
         if is_due:
-            self._due_ms[key] = retry_ms  # in case this attempt fails
+            self._deadlines[key] = retry_at  # in case this attempt fails
         if not self._locks.try_acquire(key, sweep):
             return
         try:
-            lease = await self._ownership.adopt(key, owner=owner)
-            due_ms = None if lease is None else await self._ownership.release(lease)
-            if is_due and self._due_ms.get(key) == retry_ms:
-                del self._due_ms[key]
-            self.schedule(key, due_ms)
+            found = await self._ownership.adopt(key, owner=owner)
+            if isinstance(found, NotDue):
+                deadline = found.deadline
+            else:
+                deadline = None if found is None else await self._ownership.release(found)
+            if is_due and self._deadlines.get(key) == retry_at:
+                del self._deadlines[key]
+            self.schedule(key, deadline)
         except ConflictError:
             pass  # another router was first
         except StoreError as error:
@@ -189,5 +193,5 @@ class Sweeper:
             self._locks.release(key, sweep)
 
 
-def _to_trio_time(due_ms: int) -> float:
-    return trio.current_time() + max((due_ms - wall_ms() + 1) / 1000, PAUSE_MIN_S)
+def _after_pause(deadline: float) -> float:
+    return max(deadline, trio.current_time() + PAUSE_MIN_S)

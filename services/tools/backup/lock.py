@@ -69,6 +69,8 @@ class Lock:
         self._name = f"locks/{secrets.token_hex(16)}"
         self._holder = _Holder(command, socket.gethostname(), os.getpid(), _find_pid_space())
         self._renewed_s = 0.0
+        self.taken_s = 0.0
+        """When the lock was taken, in Unix time by the clock of the storage."""
 
     @contextmanager
     def hold(self) -> Iterator[Lock]:
@@ -112,6 +114,7 @@ class Lock:
         locks = {name: each for name, each in self._storage.list("locks").items() if _LOCK_NAME.fullmatch(name)}
         if (own := locks.pop(self._name, None)) is None:
             raise CommandError(f"{self._storage} does not list an object that was just written, so it cannot be locked")
+        self.taken_s = own.modified_s
         for name, listed in locks.items():
             if (stored := self._storage.get(name)) is None:
                 continue

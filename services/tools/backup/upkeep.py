@@ -190,7 +190,8 @@ def verify(repository: Repository, *, number: int | None) -> VerifyResult:
 
 def prune(repository: Repository, lock: Lock, retention: Retention, *, is_dry_run: bool) -> PruneResult:
     """Remove runs, and then the chunks that no other run has. The newest run always stays."""
-    numbers, now = select_runs(repository, None), datetime.now(UTC)
+    numbers = select_runs(repository, None)
+    now = min(datetime.now(UTC), datetime.fromtimestamp(lock.taken_s, UTC))  # One wrong clock must not age the runs.
     for number in retention.remove:
         if select_runs(repository, number) == numbers[-1:]:
             raise CommandError(f"run {number} is the newest, which is never removed; make another run first")

@@ -15,6 +15,7 @@ from tests.kit.eventually import eventually
 from tests.kit.ports import free_ports
 from tests.kit.s3_server import BUCKET, SECRET_KEY
 from tests.kit.small_disks import fill, small_disk
+from tests.kit.wall_clocks import WallClock
 from tests.operations.backup.commands import Commands, flip_bit, publish_random
 from tests.operations.samples import contents, fetch, sequences, url
 
@@ -175,6 +176,14 @@ async def test_prune_by_age_keeps_the_newest_run_and_foreign_files(commands):
     (commands.folder / "data/notes.txt").write_text("not ours")
     assert (await commands.run("prune", "--keep-within=1s"))["removed_runs"] == [1]
     assert (await commands.run("verify"))["runs"] == [2] and (commands.folder / "data/notes.txt").exists()
+
+
+async def test_prune_with_a_clock_that_is_ahead_of_the_storage_keeps_recent_runs(commands, js, tmp_path):
+    await back_up_twice(commands, js)
+    clock = WallClock(tmp_path / "tool")
+    clock.set_offset(365 * 86_400)
+    wrong = Commands(tmp_path, commands.server, location=commands.location, environment=clock.environment())
+    assert (await wrong.run("prune", "--keep-within=30d"))["removed_runs"] == []
 
 
 async def test_second_command_is_refused_while_the_first_holds_the_lock(anywhere, js):

@@ -237,7 +237,8 @@ pub(crate) struct Summary<'a> {
     /// The response topic, still escaped.
     response: Option<&'a [u8]>,
     expiry_s: Option<u32>,
-    time_ms: Option<u64>,
+    /// When a message that expires was stored.
+    pub time_ms: Option<u64>,
     checksum: Option<u32>,
     is_imported: bool,
 }

@@ -20,9 +20,9 @@ impl Engine {
         self.mqtt.settings = Arc::new(settings);
     }
 
-    /// Tells the engine the wall-clock time, which message expiry needs.
-    pub fn set_wall_clock(&mut self, wall_ms: u64, now_ns: u64) {
-        self.mqtt.epoch_ms = wall_ms.saturating_sub(now_ns / 1_000_000);
+    /// Tells the engine the wall-clock time, which message expiry needs, and what it would be without each recent step.
+    pub fn set_wall_clock(&mut self, readings_ms: &[u64], now_ns: u64) {
+        self.mqtt.clock.set(readings_ms, now_ns);
     }
 
     /// Connects an account to its MQTT streams, or changes where they are. Its sessions need this first.

@@ -51,8 +51,8 @@ impl Host for SessionHost<'_> {
         self.now_ns
     }
 
-    fn wall_ms(&self) -> u64 {
-        self.engine.mqtt.epoch_ms + self.now_ns / 1_000_000
+    fn wall_ms(&self, stamp_ms: u64) -> u64 {
+        self.engine.mqtt.clock.now_for(stamp_ms, self.now_ns)
     }
 
     fn settings(&self) -> &MqttSettings {

@@ -3,6 +3,7 @@
 //! Deliveries, responses and closes are queued, and reach the sessions in `tick`. A session is therefore never called
 //! while it is publishing.
 
+mod clock;
 mod connect;
 mod control;
 mod host;
@@ -56,8 +57,7 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Mqtt {
     settings: Arc<MqttSettings>,
-    /// Wall-clock time at engine time 0.
-    epoch_ms: u64,
+    clock: clock::WallClock,
     stores: HashMap<u32, Arc<Store>>,
     /// By client ID of the connection.
     sessions: HashMap<u64, Box<Entry>>,

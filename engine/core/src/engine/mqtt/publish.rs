@@ -164,7 +164,7 @@ impl Engine {
                     .filter(|_| version == Some(Version::V5))
                     .map(|entry| entry.session.id());
                 let live = Parts { subject: &subject, headers: &headers, payload: publish.payload };
-                Ok(Message::new(publish, live, &reply, session, self.mqtt.epoch_ms + now_ns / 1_000_000))
+                Ok(Message::new(publish, live, &reply, session, self.mqtt.clock.now_ms(now_ns)))
             }
         };
         if message.as_ref().is_ok_and(|message| message.bytes() as u64 > payload_max) {
@@ -196,7 +196,7 @@ impl Engine {
             return;
         }
         let (headers, payload) = message.body.split_at(message.header_bytes.unwrap_or(0));
-        let [stored, live] = Block::copies_of(headers, qos, &subject, self.mqtt.epoch_ms + now_ns / 1_000_000);
+        let [stored, live] = Block::copies_of(headers, qos, &subject, self.mqtt.clock.now_ms(now_ns));
         if (stored.len().max(live.len()) + payload.len()) as u64 > payload_max {
             let (reason, error) = (CloseReason::MaximumMessagePayloadExceeded, errors::MAXIMUM_PAYLOAD_VIOLATION);
             return self.close_now(slot, reason, Some(error), too_large().text);
@@ -213,7 +213,7 @@ impl Engine {
 
     pub(super) fn will_message(&self, will: &Publish<'_>, subject: &[u8], reply: &[u8], now_ns: u64) -> Message {
         let live = Parts { subject, headers: &Block::live(will, subject).finish(), payload: will.payload };
-        Message::new(will, live, reply, None, self.mqtt.epoch_ms + now_ns / 1_000_000)
+        Message::new(will, live, reply, None, self.mqtt.clock.now_ms(now_ns))
     }
 
     /// Publishes from an account's store connection. Only API requests are mapped, for the sake of domains.

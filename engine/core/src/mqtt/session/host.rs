@@ -62,7 +62,8 @@ impl Token {
 /// The connection and account of a session. Once the connection is closed, only requests and publishes have an effect.
 pub(crate) trait Host {
     fn now_ns(&self) -> u64;
-    fn wall_ms(&self) -> u64;
+    /// Returns the wall-clock time by which a message that was stored at `stamp_ms` is aged.
+    fn wall_ms(&self, stamp_ms: u64) -> u64;
     fn settings(&self) -> &MqttSettings;
     fn store(&self) -> &StoreSettings;
     fn format(&self) -> Format;

@@ -234,7 +234,7 @@ impl Session {
         if (is_own || subscription.is_draining()) && !is_resent {
             return false;
         }
-        let response_topic = summary.response_topic();
+        let (response_topic, wall_ms) = (summary.response_topic(), host.wall_ms(summary.time_ms.unwrap_or(0)));
         let outgoing = Outgoing {
             subject: message.subject,
             headers: message.headers,
@@ -244,13 +244,15 @@ impl Session {
             qos: summary.qos.max(delivery.is_some().into()).min(options.qos()).max(is_resent.into()),
             retain: delivery.is_none() || (summary.retain && options.retain_as_published()),
             identifier,
-            wall_ms: Some(host.wall_ms()),
+            wall_ms: Some(wall_ms),
         };
         let Some((packet, id_at)) = encode(host, &outgoing, message.payload) else { return false };
         response_topic.iter().for_each(|topic| host.grant_response(topic));
-        let (qos, payload_bytes, expires_ms) = (outgoing.qos, outgoing.payload_bytes, summary.expires_ms());
+        let (qos, payload_bytes) = (outgoing.qos, outgoing.payload_bytes);
+        let left_ns = summary.expires_ms().map(|at_ms| at_ms.saturating_sub(wall_ms).saturating_mul(1_000_000));
+        let expires_ns = left_ns.map(|left_ns| host.now_ns().saturating_add(left_ns));
         let is_shared = self.subscriptions.is_shared(source.number());
-        self.outbound.push(host, Prepared { source, qos, packet, id_at, payload_bytes, expires_ms }, is_shared);
+        self.outbound.push(host, Prepared { source, qos, packet, id_at, payload_bytes, expires_ns }, is_shared);
         true
     }
 

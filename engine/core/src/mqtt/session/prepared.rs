@@ -38,7 +38,8 @@ pub(super) struct Prepared {
     pub packet: Vec<u8>,
     pub id_at: usize,
     pub payload_bytes: usize,
-    pub expires_ms: Option<u64>,
+    /// On the engine's clock.
+    pub expires_ns: Option<u64>,
 }
 
 impl Prepared {

@@ -277,7 +277,7 @@ impl Outbound {
             (entry.stage, entry.source, entry.is_missing) = (Stage::Assigned, source, false);
             self.restored -= 1;
             message.set_id(id, Some(entry.qos));
-        } else if message.expires_ms.is_some_and(|expires_ms| expires_ms <= host.wall_ms()) {
+        } else if message.expires_ns.is_some_and(|expires_ns| expires_ns <= host.now_ns()) {
             source.delivery().map(|delivery| subscriptions.respond(host, delivery, Verdict::Ack, None));
             return self.dequeued(&message);
         } else if message.qos > 0 {

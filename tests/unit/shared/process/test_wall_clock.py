@@ -1,0 +1,61 @@
+"""Steps of the wall clock."""
+
+from __future__ import annotations
+
+from services.shared.process.wall_clock import STEP_MEMORY_NS, WallClock
+
+SECOND = 10**9
+YEAR = 365 * 86_400 * SECOND
+START = 57 * YEAR
+
+
+class Machine:
+    def __init__(self, offset_ns: int = START) -> None:
+        self.offset_ns, self.uptime_ns, self.pause_ns = offset_ns, 0, 0
+        self.steps: list[int] = []
+        self.clock = WallClock(wall_ns=self._read_wall, uptime_ns=lambda: self.uptime_ns)
+        self.clock.on_step = self.steps.append
+        self.clock.now_ns()
+
+    def _read_wall(self) -> int:
+        now_ns = self.offset_ns + self.uptime_ns
+        self.uptime_ns, self.pause_ns = self.uptime_ns + self.pause_ns, 0
+        return now_ns
+
+    def age(self, stamp_ns: int) -> int:
+        return self.clock.now_for(stamp_ns) - stamp_ns
+
+
+def test_step_forward_ages_nothing_for_a_while() -> None:
+    machine = Machine()
+    machine.offset_ns += YEAR
+    after = machine.clock.now_ns()
+    machine.uptime_ns += 60 * SECOND
+    assert (after, machine.steps) == (START + YEAR, [YEAR])
+    assert machine.age(START) == machine.age(after) == 60 * SECOND
+    machine.uptime_ns = STEP_MEMORY_NS
+    assert machine.age(START) == YEAR + STEP_MEMORY_NS
+
+
+def test_step_back_is_followed_only_after_a_while() -> None:
+    machine = Machine()
+    machine.offset_ns = 0
+    assert machine.clock.now_ns() == START
+    machine.uptime_ns += 60 * SECOND
+    assert machine.age(START) == 60 * SECOND
+    machine.uptime_ns = STEP_MEMORY_NS
+    assert machine.clock.now_ns() == STEP_MEMORY_NS
+
+
+def test_corrected_step_is_forgotten_at_once() -> None:
+    machine = Machine()
+    for offset_ns in (START + YEAR, START + 2 * YEAR, START + SECOND):
+        machine.offset_ns = offset_ns
+        assert machine.clock.now_ns() == offset_ns
+    assert machine.clock.readings_ns() == [START + SECOND]
+
+
+def test_pause_is_not_a_step() -> None:
+    machine = Machine()
+    machine.pause_ns = 600 * SECOND
+    assert machine.age(START) == 600 * SECOND and not machine.steps
