@@ -197,11 +197,8 @@ impl Network {
 
 /// Returns the payloads in a connection's output, which all start with `#`. A jetstream_node obeys the marks `NOT` and `ASKED`.
 fn payloads(output: &str) -> Vec<String> {
-    let messages = output.lines().zip(output.lines().skip(1));
-    messages
-        .filter(|(line, next)| next.starts_with('#') && !line.contains(".NOT.") && !line.contains(".ASKED"))
-        .map(|(_, next)| next.into())
-        .collect()
+    let messages = output.split("MSG ").filter(|message| !message.contains(".NOT.") && !message.contains(".ASKED"));
+    messages.flat_map(str::lines).filter(|line| line.starts_with('#')).map(String::from).collect()
 }
 
 #[derive(Debug, Clone, Copy)]
