@@ -505,6 +505,16 @@ tests:
             exp_annotations: {summary: "A limit is nearly reached on n1:8222 (max_file) in APP.", runbook: "docs/runbook.md#limitnear"}
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="ClockWrong", instance="n1:8222"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetClockWrong, eval_time: 19m}
+      - alertname: NatsfleetClockWrong
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222"}
+            exp_annotations: {summary: "The clock of n1:8222 differs from the cluster's, was stepped or is not set.", runbook: "docs/runbook.md#clockwrong"}
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="FsyncSlow", instance="n1:8222"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetFsyncSlow, eval_time: 19m}

@@ -331,6 +331,12 @@ groups:
         annotations:
           summary: "A limit is nearly reached on {{ $labels.instance }} ({{ $labels.reason }}){{ with $labels.account }} in {{ . }}{{ end }}{{ with $labels.stream }} > {{ . }}{{ end }}."
           runbook: docs/runbook.md#limitnear
+      - alert: NatsfleetClockWrong
+        expr: max by (instance) (natsfleet_problem{kind="ClockWrong"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's, was stepped or is not set."
+          runbook: docs/runbook.md#clockwrong
       - alert: NatsfleetFsyncSlow
         expr: max by (instance) (natsfleet_problem{kind="FsyncSlow"}) > 0
         labels: {severity: warning}

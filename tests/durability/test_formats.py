@@ -17,6 +17,7 @@ from tests.durability.format_8_state import check_gap, check_relaxed_stream
 from tests.durability.format_9_state import check_replacements
 from tests.durability.format_10_state import check_interest
 from tests.durability.format_11_state import check_purge, has_purge
+from tests.durability.format_12_state import check_burst
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import LARGE_PAYLOADS, STORES, archive_path, stores
 from tests.kit.eventually import eventually
@@ -56,6 +57,8 @@ async def test_store_opens(fleet, version, name):
             await check_full_bucket(js)
         if version >= 8:
             await check_relaxed_stream(js)
+        if version >= 12:
+            await check_burst(js)
         if version >= 10:
             await check_interest(js)
         if version >= 9:

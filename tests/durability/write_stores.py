@@ -18,6 +18,7 @@ from tests.durability.format_8_state import write_gap, write_relaxed_stream
 from tests.durability.format_9_state import write_replacements
 from tests.durability.format_10_state import write_interest
 from tests.durability.format_11_state import WITH_PURGED_ACCOUNT, has_purge, write_purge
+from tests.durability.format_12_state import write_burst
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -71,6 +72,8 @@ async def write_streams(fleet, count, jetstream, options, version):
             await write_state(js, "WAL", count)
         if version >= 5:
             await write_order(js, "WAL", count)
+        if version >= 12:
+            await write_burst(js, count)
         if version >= 10:
             await write_interest(js, count)
         if version >= 9:

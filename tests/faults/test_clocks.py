@@ -7,6 +7,7 @@ import trio
 
 from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
+from tests.kit.console import problems
 from tests.kit.eventually import eventually
 
 SHIM = r"""
@@ -58,5 +59,7 @@ async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
         for offset, is_frozen in [(3600, False), (-3600, False), (-1800, True)] * cycles(1):
             link.unlink(missing_ok=True)
             link.symlink_to(f"={int(time.time()) + offset}" if is_frozen else str(offset))
-            assert abs(await measure_offset("n1") - offset) < 60
+            assert abs(await measure_offset("n1")) < 60
             assert abs(await measure_offset("n2")) < 60
+    found = await eventually(lambda: problems(fleet["n1"], "ClockWrong"), within_s=RECOVERY_S)
+    assert [problem["server"] for problem in found] == ["n1"] and "the time of the cluster" in found[0]["cause"]

@@ -35,6 +35,8 @@ pub enum RecordKind {
     ConsumerProgress = 8,
     /// A step in moving a dead letter to its target stream.
     DeadLetter = 9,
+    /// The leader's clock is in doubt or was stepped. It holds for the whole entry. From format 12 on.
+    Clock = 10,
 }
 
 impl RecordKind {
@@ -49,6 +51,7 @@ impl RecordKind {
             Self::Publisher,
             Self::ConsumerProgress,
             Self::DeadLetter,
+            Self::Clock,
         ]
         .into_iter()
         .find(|&kind| kind as u8 == number)

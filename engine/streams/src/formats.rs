@@ -17,12 +17,13 @@ pub enum Format {
     V8 = 8,
     V9 = 9,
     V10 = 10,
+    V12 = 12,
 }
 
 impl Format {
     /// The newest format of this release.
-    pub const NEWEST: Self = Self::V10;
-    const ALL: [Self; 7] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10];
+    pub const NEWEST: Self = Self::V12;
+    const ALL: [Self; 8] = [Self::V1, Self::V2, Self::V5, Self::V7, Self::V8, Self::V9, Self::V10, Self::V12];
 
     /// Returns `None` for a version that this release does not know.
     pub fn from_version(version: u8) -> Option<Self> {
@@ -119,6 +120,13 @@ impl Rule {
     /// When a consumer of an interest stream is changed or deleted, only the messages that it has needed are checked.
     pub const RELEASES_BY_FILTER: Self = Self { since: 10 };
 
+    /// Each message has a later timestamp than the one before it, unless the clock was set back.
+    pub const DISTINCT_TIMESTAMPS: Self = Self { since: 12 };
+    /// A message reaches `max_age` by its own timestamp, even if later messages have earlier ones.
+    pub const OWN_AGES: Self = Self { since: 12 };
+    /// An entry can age messages by an earlier time than it stamps them with, and can report a step of the clock.
+    pub const POSTPONED_AGEING: Self = Self { since: 12 };
+
     /// Returns whether a deployment with this stored format follows the rule.
     #[inline]
     pub const fn holds_in(self, store_format: u8) -> bool {
@@ -200,8 +208,8 @@ mod tests {
 
     #[test]
     fn entries_keep_their_version_until_a_stored_format_changes_them() {
-        let versions = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10].map(|version| Format::for_store(version) as u8);
-        assert_eq!(versions, [1, 2, 2, 2, 5, 5, 7, 8, 9, 10]);
+        let versions = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map(|version| Format::for_store(version) as u8);
+        assert_eq!(versions, [1, 2, 2, 2, 5, 5, 7, 8, 9, 10, 10, 12]);
     }
 
     #[test]

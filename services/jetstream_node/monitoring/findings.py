@@ -89,6 +89,7 @@ class Inspector:
             lagging=list(compress(result.troubled, map(not_, is_stalled))),
             near_limits=result.near_limits,
             stuck_letters=result.stuck_letters,
+            clock=result.clock,
         )
 
     def list_harms(self) -> list[reports.Harm]:

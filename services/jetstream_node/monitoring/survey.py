@@ -16,7 +16,7 @@ from services.jetstream_node.streams.capacity import find_consumer_limit
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.engine.native import ForwardingEngine
-from services.shared.engine.operations import NearQuotas, Status, Survey
+from services.shared.engine.operations import ClockProblem, NearQuotas, Status, Survey
 from services.shared.engine.queries import StreamSurvey
 from services.shared.engine.stream_events import Notification
 from services.shared.process.ticks import wait_for_tick
@@ -47,6 +47,7 @@ class SurveyResult(msgspec.Struct):
     stuck_letters: list[reports.StuckLetters] = []
     near_limits: list[reports.LimitUse] = []
     waits: list[reports.ConsumerWait] = []
+    clock: str = ""
 
 
 class Surveyor:
@@ -104,6 +105,7 @@ class Surveyor:
 
     async def _survey(self) -> SurveyResult:
         result, request = SurveyResult(), Survey(group=0, after="", views=LISTED_MAX)
+        result.clock = await self._store.operate(ClockProblem())
         result.near_limits += [
             reports.LimitUse(each.usage.limit, each.usage.used, each.usage.max, self._name_account(each.account))
             for each in (await self._store.operate(NearQuotas()))[:LISTED_MAX]

@@ -65,6 +65,8 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()
+        if node.jetstream and (clock := node.jetstream.findings.clock):
+            yield _build("ClockWrong", _Object(node.name), "has a doubtful clock", f"On {node.name}, {clock}.")
 
 
 def _build(kind: str, about: _Object, title: str, cause: str, *, reason: str = "", since_s: float = 0) -> Problem:

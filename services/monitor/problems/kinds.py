@@ -55,6 +55,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "NoResponders": Kind("warning", "Start the service or create the stream that should answer on that subject."),
     "ConnectionsClosed": Kind("warning", "Check that client or server, its credentials and its network."),
     "LimitNear": Kind("warning", "Raise the limit, or free some of it."),
+    "ClockWrong": Kind("warning", "Check the node's time service, and set its clock if it is wrong."),
     "FsyncSlow": Kind("warning", "Move other load off the disk, or use a faster one."),
     "ReloadRejected": Kind("warning", "Correct the configuration and reload again. A restart may fail until then."),
     "GatewayDown": Kind("warning", "Check that cluster, the link to it, and the gateway's credentials."),

@@ -568,6 +568,10 @@ class NearQuotas(Operation[list[QuotaUse]], frozen=True):
     """Gets the storage limits of the node and of accounts that are nearly reached."""
 
 
+class ClockProblem(Operation[str], frozen=True):
+    """Gets what is wrong with the node's system clock, or an empty string."""
+
+
 class DiskWaits(Operation[DiskWaitTotals], frozen=True):
     """Gets how long background reads and writes have waited for a thread."""
 

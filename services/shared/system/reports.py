@@ -329,6 +329,8 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     incidents: list[Incident] = []
     damaged: list[StreamName] = []
     quarantined: int = 0
+    clock: str = ""
+    """What is wrong with the node's system clock."""
 
 
 class AccountBackup(msgspec.Struct, frozen=True):

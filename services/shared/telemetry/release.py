@@ -15,7 +15,7 @@ PRODUCT: Final = "natsfleet"
 PRODUCT_VERSION: Final = "1.1.0"
 """natsfleet's version. spec/generate.py copies it from pyproject.toml."""
 
-STORE_FORMAT_MAX: Final = 11
+STORE_FORMAT_MAX: Final = 12
 """The newest stored format that this build can read (docs/formats.md)."""
 
 SERVER_PROGRAM: Final = "nats-server"

@@ -171,7 +171,7 @@ impl ApiReads {
 
     /// Answers an account's reads in order. Returns when to continue if some remain.
     fn serve(&mut self, ctx: &mut ReadContext<'_>, account: u32, queue: &mut AccountQueue, now_ns: u64) -> Option<u64> {
-        let (output, wall_ns) = (self.output.entry(account).or_default(), self.clock.wall_ns());
+        let output = self.output.entry(account).or_default();
         let (mut answered, mut counted) = (Backlog::default(), 0);
         let due_ns = loop {
             let Some(waiting) = queue.reads.front() else { break None };
@@ -191,7 +191,7 @@ impl ApiReads {
                 break Some(waiting.deadline_ns);
             }
             let read = read.filter(|_| is_confirmed && !is_behind);
-            match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref(), wall_ns)) {
+            match read.and_then(|read| self.responder.answer(ctx.replicas, &read, status.as_ref())) {
                 Some(bytes) => {
                     *output += bytes;
                     counted += u64::from(waiting.is_info);

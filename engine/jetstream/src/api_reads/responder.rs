@@ -94,18 +94,18 @@ impl Responder {
         replicas: &mut Replicas,
         read: &GrantedRead<'_>,
         status: Option<&RaftStatus>,
-        now_ns: i64,
     ) -> Option<usize> {
         let GrantedRead { grant, request, .. } = read;
         let _step = Activity::Query.enter_for(grant.group);
+        let now = replicas.now();
         let stream = replicas.get_mut(grant.group)?.stream_mut();
         let (account, followers) = (stream.setup().account, ReplicaList { peers: &grant.peers, status });
         let response = &mut self.response;
         response.clear();
         match read.target {
-            ApiTarget::StreamInfo => stream.push_stream_info(response, grant.info.as_ref()?, followers, now_ns),
+            ApiTarget::StreamInfo => stream.push_stream_info(response, grant.info.as_ref()?, followers, now.timer_ns),
             ApiTarget::ConsumerInfo(name) => {
-                stream.push_consumer_info(response, name, grant.consumers.get(name)?, followers, now_ns)
+                stream.push_consumer_info(response, name, grant.consumers.get(name)?, followers, now.timer_ns)
             }
             _ => stream.push_message(response, request.payload),
         }?;
@@ -115,7 +115,7 @@ impl Responder {
         if read.is_counted() {
             let Record { subject, headers, payload: body, .. } = *request;
             let audited = AuditedRequest { account: &grant.account_name, subject, headers, body, response };
-            push_message(out, account, AUDIT_SUBJECT.as_bytes(), |out| self.audit.push(out, &audited, now_ns));
+            push_message(out, account, AUDIT_SUBJECT.as_bytes(), |out| self.audit.push(out, &audited, now.wall_ns()));
         }
         if response.capacity() > BUFFER_BYTES_MAX {
             *response = Vec::new();

@@ -201,6 +201,8 @@ pub enum Operation {
     },
     /// Gets the storage limits of the node and of accounts that are nearly reached.
     NearQuotas {},
+    /// Gets what is wrong with the node's system clock, or an empty string.
+    ClockProblem {},
     /// Gets how long background reads and writes have waited for a thread.
     DiskWaits {},
     /// Gets the bytes in this node's replicas, by each account that has any.
@@ -230,6 +232,7 @@ pub enum OperationReply {
     Counters(BTreeMap<u32, StreamCounts>),
     Survey(SurveyStep),
     NearQuotas(Vec<QuotaUse>),
+    ClockProblem(String),
     DiskWaits(DiskWaitTotals),
     LocalUsage(BTreeMap<u32, StoredBytes>),
     StreamSizes(BTreeMap<u32, u64>),

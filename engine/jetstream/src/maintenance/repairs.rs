@@ -55,7 +55,7 @@ fn view_of(raft: &Raft, group: u32, now_ns: u64) -> GroupView {
 
 impl Repairs {
     pub(crate) fn new(dirs: StreamDirs, peers: Peers, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { by_group: BTreeMap::new(), rng: Rng::new(clock.wall_ns() as u64), dirs, peers, clock, events }
+        Self { by_group: BTreeMap::new(), rng: Rng::new(clock.seed()), dirs, peers, clock, events }
     }
 
     pub(crate) fn due_ns(&self, replicas: &Replicas) -> Option<u64> {

@@ -8,6 +8,7 @@ use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::{Dependency, Effects, Stream};
 
+use crate::clock::Now;
 use crate::storage::background::drop_later;
 use crate::storage::stream_files::StreamFiles;
 use crate::storage::wal::Raft;
@@ -103,11 +104,20 @@ impl Replica {
         self.memory_index.is_some()
     }
 
+    /// Tells the stream the time. An open entry is stamped anew if the wall clock has changed, so that the two match.
+    #[inline]
+    pub(super) fn set_time(&mut self, now: Now, effects: &mut Effects) {
+        if self.stream.set_clock(now.clock, now.timer_ns, effects) {
+            self.entry.iter_mut().for_each(|entry| entry.set_time(now.wall_ns()));
+        }
+    }
+
     /// Records the Raft role. A follower drops its unproposed entries and returns the commands that must fail.
-    pub(super) fn set_leader(&mut self, is_leader: bool, now_ns: i64, effects: &mut Effects) -> BTreeSet<u64> {
+    pub(super) fn set_leader(&mut self, is_leader: bool, now: Now, effects: &mut Effects) -> BTreeSet<u64> {
+        self.set_time(now, effects);
         if self.is_leader != is_leader {
             self.is_leader = is_leader;
-            self.stream.set_leader(is_leader, now_ns, effects);
+            self.stream.set_leader(is_leader, now.timer_ns, effects);
         }
         if is_leader {
             return BTreeSet::new();
@@ -180,13 +190,13 @@ impl Replica {
     }
 
     /// Returns the entry under construction, calling `start` if there is none.
-    pub(super) fn open_entry(&mut self, now_ns: i64, start: impl FnOnce() -> EntryBuilder) -> &mut EntryBuilder {
+    pub(super) fn open_entry(&mut self, time_ns: i64, start: impl FnOnce(i64) -> EntryBuilder) -> &mut EntryBuilder {
         // An entry that goes on is likely to grow as the previous one did, and would be copied at each doubling.
         if let Some(entry) = &mut self.entry {
             entry.reserve(self.sealed_bytes);
-            entry.set_time(now_ns);
+            entry.set_time(time_ns);
         }
-        self.entry.get_or_insert_with(start)
+        self.entry.get_or_insert_with(|| start(time_ns))
     }
 
     pub(crate) fn is_entry_full(&self) -> bool {
@@ -200,6 +210,7 @@ impl Replica {
         if !self.is_in_memory() {
             self.stream.record_outcome(&mut entry);
         }
+        self.stream.record_clock(&mut entry, format);
         let mut data = entry.with_format(format).into_bytes();
         if std::mem::replace(&mut self.sealed_bytes, data.len()) / 4 > data.len() {
             data.shrink_to_fit();

@@ -20,10 +20,9 @@ use natsfleet_streams::raft::Role;
 use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{
     Address, ApiError, DueSchedules, Effects, InboundKind, OpenBatches, QueryAnswer, Storage, Stream, SurveyBudget,
-    CLOCK_STEP_NS,
 };
 
-use crate::clock::Clock;
+use crate::clock::{Clock, Now};
 use crate::exchange::events::{unavailable, EventQueue};
 use crate::exchange::Exchange;
 use crate::interface::StreamEvent;
@@ -100,16 +99,14 @@ pub(crate) struct Replicas {
     /// The node's default for streams that do not choose how gets are answered.
     pub(crate) reads_locally: bool,
     advisory_ids: Rng,
-    /// The wall clock at the start of this iteration.
-    now_ns: i64,
-    /// Wall clock minus monotonic clock.
-    clock_offset_ns: i64,
+    /// The time at the start of this iteration.
+    now: Now,
     clock: Clock,
     events: Arc<EventQueue>,
 }
 
 impl Replicas {
-    pub(crate) fn new(workers: usize, clock: Clock, events: Arc<EventQueue>) -> Self {
+    pub(crate) fn new(workers: usize, clock: Clock, now: Now, events: Arc<EventQueue>) -> Self {
         Self {
             by_group: HashMap::new(),
             workers: Workers::new(workers),
@@ -132,9 +129,8 @@ impl Replicas {
             damaged: BTreeSet::new(),
             repairing: BTreeSet::new(),
             reads_locally: false,
-            advisory_ids: Rng::new(clock.wall_ns() as u64),
-            now_ns: clock.wall_ns(),
-            clock_offset_ns: clock.wall_ns(),
+            advisory_ids: Rng::new(clock.seed()),
+            now,
             clock,
             events,
         }
@@ -271,9 +267,10 @@ impl Replicas {
     pub(crate) fn process_effects(&mut self, group: u32) {
         self.touched.insert(group);
         if let Some(replica) = self.by_group.get_mut(&group) {
+            replica.set_time(self.now, &mut self.effects);
             if !self.effects.propose.is_empty() {
                 let can_delay = !replica.is_in_memory() && replica.stream().can_delay(&self.effects.propose);
-                let entry = replica.open_entry(self.now_ns, || EntryBuilder::new(self.now_ns));
+                let entry = replica.open_entry(self.now.wall_ns(), EntryBuilder::new);
                 entry.push_records(&self.effects.propose);
                 match can_delay && entry.len() < DELAYED_BYTES_MAX {
                     true => self.delayed.insert(group),
@@ -311,7 +308,7 @@ impl Replicas {
             for (request_id, _) in &self.effects.responses {
                 replica.on_responded(*request_id);
             }
-            self.effects.send_message_advisories(replica.stream().setup(), &mut self.advisory_ids, self.now_ns);
+            self.effects.send_message_advisories(replica.stream().setup(), &mut self.advisory_ids, self.now.wall_ns());
         }
         self.report_usage();
         self.effects.propose.clear();
@@ -333,7 +330,7 @@ impl Replicas {
     /// Applies a role change. A follower's pending commands fail.
     pub(crate) fn set_leader(&mut self, group: u32, is_leader: bool) {
         let Some(replica) = self.by_group.get_mut(&group) else { return };
-        self.events.fail_requests(replica.set_leader(is_leader, self.now_ns, &mut self.effects));
+        self.events.fail_requests(replica.set_leader(is_leader, self.now, &mut self.effects));
         replica.stream().propose_initial_config(&mut self.effects);
         self.process_effects(group);
     }
@@ -346,7 +343,7 @@ impl Replicas {
         let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
         let prepared =
             format.has(Rule::STRICT_BATCHES).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
-        let entry = replica.open_entry(self.now_ns, || self.buffer_pool.new_entry(batch.len(), self.now_ns));
+        let entry = replica.open_entry(self.now.wall_ns(), |time_ns| self.buffer_pool.new_entry(batch.len(), time_ns));
         entry.push_records(&prepared.unwrap_or_default());
         entry.push_publishes(batch);
         replica.is_entry_full()
@@ -355,7 +352,7 @@ impl Replicas {
     /// Passes acks, pull requests and other messages that are not publishes to the stream in `tag`.
     pub(crate) fn handle_inbound(&mut self, kind: InboundKind, tag: u32, batch: &[u8]) {
         let _step = Activity::ConsumerInput.enter();
-        let now_ns = self.now_ns;
+        let now_ns = self.now.timer_ns;
         self.update(tag >> stream_input::KIND_BITS, |stream, effects| {
             for message in InboundMessages::new(batch) {
                 stream.handle_inbound(kind, message, now_ns, effects);
@@ -370,7 +367,7 @@ impl Replicas {
     }
 
     pub(crate) fn reject_sourced(&mut self, group: u32, batch: &[u8], error: &ApiError) {
-        let now_ns = self.now_ns;
+        let now_ns = self.now.timer_ns;
         self.update(group, |stream, effects| {
             for message in InboundMessages::new(batch) {
                 stream.reject_sourced(&message, error, now_ns, effects);
@@ -396,7 +393,7 @@ impl Replicas {
         let queued = std::mem::take(&mut self.unapplied).into_iter();
         let task = |(group, entries)| {
             let backlog_bytes = self.get(group).map_or(0, |replica| replica.stream().backlog_bytes());
-            Apply { group, entries, backlog_bytes, work, digests: Vec::new() }
+            Apply { group, now: self.now, entries, backlog_bytes, work, digests: Vec::new() }
         };
         self.run(queued.map(task).collect())
     }
@@ -485,7 +482,7 @@ impl Replicas {
         if !replica.is_leader() {
             return self.events.respond(request_id, Err(unavailable()));
         }
-        replica.submit_command(raft, command, request_id, self.now_ns, &mut self.effects);
+        replica.submit_command(raft, command, request_id, self.now.timer_ns, &mut self.effects);
         self.process_effects(group);
     }
 
@@ -495,7 +492,7 @@ impl Replicas {
         if replica.stream().is_busy() && query.waits_for_entries() {
             return self.busy.entry(group).or_default().waiting.push(WaitingQuery { query, request_id });
         }
-        let result = replica.stream_mut().start_query(query, request_id, self.now_ns);
+        let result = replica.stream_mut().start_query(query, request_id, self.now.timer_ns);
         self.notice_damage(group);
         match result {
             Some(result) => self.responses.send(group, request_id, result.map(Reply::Query)),
@@ -507,7 +504,8 @@ impl Replicas {
     pub(crate) fn continue_responses(&mut self) {
         let Some(group) = self.responses.next_group() else { return };
         let _step = Activity::Query.enter_for(group);
-        self.responses.continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now_ns);
+        self.responses
+            .continue_next(self.by_group.get_mut(&group).map(|replica| replica.stream_mut()), self.now.timer_ns);
         self.notice_damage(group);
     }
 
@@ -527,7 +525,7 @@ impl Replicas {
         let (mut step, mut budget) =
             (SurveyStep { after, ..SurveyStep::default() }, SurveyBudget { visits: SURVEY_VISITS, views });
         for group in groups {
-            let now_ns = self.now_ns;
+            let now_ns = self.now.timer_ns;
             let Some(replica) = self.get_mut(group).filter(|_| budget.visits > 0) else {
                 return SurveyStep { group, ..step };
             };
@@ -563,24 +561,15 @@ impl Replicas {
         self.events.reply(request_id, OperationReply::Restore(taken));
     }
 
-    /// Reads the wall clock. Consumer timers use it, so a clock step resumes them as after a leader change.
-    pub(crate) fn read_clock(&mut self) {
-        self.now_ns = self.clock.wall_ns();
-        let offset_ns = self.now_ns - self.clock.elapsed_ns() as i64;
-        let step_ns = offset_ns - std::mem::replace(&mut self.clock_offset_ns, offset_ns);
-        if step_ns.abs() <= CLOCK_STEP_NS {
-            return;
-        }
-        self.events.warn(format!("the system clock was stepped by {} s", step_ns / 1_000_000_000));
-        let led: Vec<u32> =
-            self.by_group.iter().filter(|(_, replica)| replica.is_leader()).map(|(group, _)| *group).collect();
-        for group in led {
-            if let Some(replica) = self.by_group.get_mut(&group) {
-                replica.stream_mut().set_leader(false, self.now_ns, &mut self.effects);
-                replica.stream_mut().shift_consumer_timers(step_ns);
-                replica.stream_mut().set_leader(true, self.now_ns, &mut self.effects);
-            }
-            self.process_effects(group);
+    pub(crate) fn now(&self) -> Now {
+        self.now
+    }
+
+    /// Starts an iteration. If the wall clock has changed, every stream computes its deadlines anew.
+    pub(crate) fn set_time(&mut self, now: Now) {
+        if std::mem::replace(&mut self.now, now).clock != now.clock {
+            let groups: Vec<u32> = self.by_group.keys().copied().collect();
+            groups.into_iter().for_each(|group| self.process_effects(group));
         }
     }
 
@@ -598,7 +587,7 @@ impl Replicas {
     /// Fires the stream timers that are due, and returns the scheduled messages to propose.
     pub(crate) fn tick(&mut self) -> Vec<(u32, DueSchedules)> {
         let (mut expired, mut scheduled) = (Vec::new(), Vec::new());
-        while let Some((_, group)) = self.next_due().filter(|&(at, _)| at <= self.now_ns) {
+        while let Some((_, group)) = self.next_due().filter(|&(at, _)| at <= self.now.timer_ns) {
             self.timers.pop();
             if let Some(replica) = self.by_group.get_mut(&group) {
                 replica.on_timer_fired();
@@ -608,8 +597,8 @@ impl Replicas {
         for group in expired {
             note_group(group);
             if let Some(replica) = self.by_group.get_mut(&group) {
-                replica.stream_mut().tick(self.now_ns, &mut self.effects);
-                scheduled.extend(replica.stream_mut().due_schedules(self.now_ns).map(|due| (group, due)));
+                replica.stream_mut().tick(self.now.timer_ns, &mut self.effects);
+                scheduled.extend(replica.stream_mut().due_schedules(self.now.timer_ns).map(|due| (group, due)));
             }
             self.process_effects(group);
         }
@@ -636,7 +625,7 @@ impl Replicas {
                 self.isolated.extend(is_isolated.then_some(group));
                 replica.stream_mut().set_isolated(is_isolated);
             }
-            tasks.push(Deliver { group, now_ns: self.now_ns, expected_bytes: replica.expected_delivery_bytes() });
+            tasks.push(Deliver { group, now_ns: self.now.timer_ns, expected_bytes: replica.expected_delivery_bytes() });
         }
         self.run(tasks);
         self.touched.clear();
@@ -655,8 +644,8 @@ impl Replicas {
     }
 
     /// Queues a message behind the streams' output so far.
-    pub(crate) fn send(&mut self, address: Address, subject: &str, reply: &str, payload: &[u8]) {
-        self.effects.send(address, subject.as_bytes(), reply.as_bytes(), b"", payload);
+    pub(crate) fn send(&mut self, address: Address, subject: &str, reply: &str, headers: &str, payload: &[u8]) {
+        self.effects.send(address, subject.as_bytes(), reply.as_bytes(), headers.as_bytes(), payload);
     }
 
     /// Returns the buffer of outgoing messages, to append to.

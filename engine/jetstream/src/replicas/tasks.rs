@@ -5,6 +5,7 @@ use std::sync::Arc;
 use natsfleet_driver::steps::Activity;
 use natsfleet_streams::stream::{Digest, Effects, Stream};
 
+use crate::clock::Now;
 use crate::replicas::replica::Replica;
 use crate::replicas::workers::Task;
 use crate::storage::stream_files::StreamFiles;
@@ -18,6 +19,7 @@ pub(crate) struct Entry {
 /// Applies consecutive entries of a stream, except those that it has applied before, or does one step of a long one.
 pub(crate) struct Apply {
     pub group: u32,
+    pub now: Now,
     pub entries: Vec<Entry>,
     /// The size of the entries that earlier steps have left.
     pub backlog_bytes: usize,
@@ -38,6 +40,7 @@ impl Task for Apply {
 
     fn run(&mut self, replica: &mut Replica, effects: &mut Effects) {
         let _step = Activity::Apply.enter_for(self.group);
+        replica.set_time(self.now, effects);
         let stream = replica.stream_mut();
         let work_before = stream.store().work();
         let (step, mut known) = (stream.store().begin_step(self.work), stream.applied());

@@ -3,6 +3,7 @@
 use natsfleet_streams::raft::Ready;
 use natsfleet_streams::stream::{Address, Effects};
 
+use crate::clock::NodeClock;
 use crate::exchange::Exchange;
 use crate::replicas::table::Replicas;
 
@@ -37,20 +38,26 @@ impl Peers {
     }
 
     /// Sends Raft packets as NATS messages. Raft retransmits lost packets.
-    pub(crate) fn send_packets(&self, replicas: &mut Replicas, exchange: &Exchange, ready: &mut Ready) {
+    pub(crate) fn send_packets(
+        &self,
+        replicas: &mut Replicas,
+        exchange: &Exchange,
+        clock: &mut NodeClock,
+        ready: &mut Ready,
+    ) {
         for (node, packet) in ready.packets.drain(..) {
             if packet.len() > SMALL_PACKET_BYTES && !exchange.accepts_packets() {
                 continue;
             }
-            let subject = self.subject(node);
+            let (subject, headers) = (self.subject(node), clock.headers_for(node));
             if packet.len() < LARGE_PACKET_BYTES {
-                replicas.send(self.address, &subject, "", &packet);
+                replicas.send(self.address, &subject, "", &headers, &packet);
                 continue;
             }
             replicas.flush_outgoing(exchange);
             let mut effects = Effects::default();
-            effects.outgoing.reserve(FRAMING_BYTES + subject.len() + packet.len());
-            effects.send(self.address, subject.as_bytes(), b"", b"", &packet);
+            effects.outgoing.reserve(FRAMING_BYTES + subject.len() + headers.len() + packet.len());
+            effects.send(self.address, subject.as_bytes(), b"", headers.as_bytes(), &packet);
             if exchange.push_outgoing(effects.outgoing) {
                 exchange.send_outgoing();
             }
@@ -58,6 +65,6 @@ impl Peers {
     }
 
     pub(crate) fn send_scrub_message(&self, replicas: &mut Replicas, node: u32, message: &[u8]) {
-        replicas.send(self.address, &self.subject(node), &self.subject(self.local_node), message);
+        replicas.send(self.address, &self.subject(node), &self.subject(self.local_node), "", message);
     }
 }

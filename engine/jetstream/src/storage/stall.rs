@@ -155,7 +155,7 @@ mod tests {
     impl Worker {
         fn new() -> Self {
             let now_ns = Box::leak(Box::new(AtomicU64::new(0)));
-            let clock = Clock::Manual { start_ns: 0, wall_ns: now_ns };
+            let clock = Clock::Manual { start_ns: 0, wall_ns: now_ns, faults: Box::leak(Box::default()) };
             Self { timer: StallTimer::with_computing(clock, Box::leak(Box::default())), now_ns }
         }
 

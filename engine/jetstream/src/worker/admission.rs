@@ -83,7 +83,7 @@ impl StreamWorker {
 
     /// Dead letters need the same space and quota as publishes. Receipts need none.
     pub(super) fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
-        let now_ns = self.clock.wall_ns();
+        let now_ns = self.replicas.now().timer_ns;
         for Record { payload, .. } in records(batch) {
             let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
             let mut admitted = payload;

@@ -65,13 +65,13 @@ impl StreamWorker {
         self.raft.set_paused(self.replicas.paused(), now_ns);
         self.raft.tick(now_ns);
         self.raft.take_early_packets(now_ns, &mut ready.packets);
-        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);
         // Send output that does not depend on the fsync first.
         self.replicas.flush_outgoing(&self.exchange);
         let is_enabled = self.has_payload_files && self.space.is_ample();
         self.raft.ready_with(now_ns, &mut ready, &mut BlockPlanner { replicas: &mut self.replicas, is_enabled });
         // Peers are waiting for acks of the entries just persisted.
-        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut self.node_clock, &mut ready);
         self.replicas.flush_outgoing(&self.exchange);
         let is_writing = self.raft.is_writing();
         if is_writing {
@@ -225,7 +225,10 @@ impl StreamWorker {
                 let request_ids = self.meta.take_pending_requests();
                 self.events.fail_requests(request_ids);
             }
-        } else if self.replicas.contains(group) {
+        } else if let Some(replica) = self.replicas.get(group) {
+            if is_leader && self.node_clock.observe_stored(replica.stream().time_ns()) {
+                self.decide_time();
+            }
             self.replicas.set_leader(group, is_leader);
             if is_leader {
                 self.resume_converted(group);

@@ -25,12 +25,13 @@ use std::time::Duration;
 
 use natsfleet_core::role_link::stream_input::{self, TRACED_PUBLISH};
 use natsfleet_driver::steps::Activity;
+use natsfleet_streams::formats::Rule;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::store::IndexCache;
 use natsfleet_streams::stream::{ApiError, InboundKind};
 
 use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
-use crate::clock::Clock;
+use crate::clock::{Clock, NodeClock};
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::interface::NodeConfig;
@@ -72,6 +73,7 @@ const RETRY_NS: u64 = 500_000_000;
 pub(crate) struct StreamWorker {
     exchange: Arc<Exchange>,
     clock: Clock,
+    node_clock: NodeClock,
     events: Arc<EventQueue>,
     raft: Raft,
     /// Kept between iterations to reuse its buffers.
@@ -136,7 +138,7 @@ impl StreamWorker {
         files.writes_through = node.sync_interval.is_zero();
         let reserve = files.reserve.insert(Reserve::open(&node.directory, failures)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
-        let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
+        let seed = natsfleet_core::collections::hash::Rng::new(clock.seed()).next_u64();
         let settings = RaftConfig {
             sync_interval_ns: node.sync_interval.as_nanos() as u64,
             segment_bytes: wal_size.segment_bytes,
@@ -155,6 +157,7 @@ impl StreamWorker {
         let recovered = recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
         // Raft was opened at time zero, so the time spent on recovery must not count towards its timeouts.
         let clock = clock.restarted();
+        let node_clock = NodeClock::new(clock, node.number);
         let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
         let meta = MetaGroup::recover(&mut raft, is_wal_damaged, clock, Arc::clone(&events));
         Ok(Self {
@@ -162,7 +165,7 @@ impl StreamWorker {
             raft,
             ready: Ready::default(),
             index_cache: dirs.index_cache(),
-            replicas: Replicas::new(node.workers.get(), clock, Arc::clone(&events)),
+            replicas: Replicas::new(node.workers.get(), clock, node_clock.now(), Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             api_reads: ApiReads::new(clock),
@@ -189,6 +192,7 @@ impl StreamWorker {
             peers,
             exchange,
             clock,
+            node_clock,
             events,
         })
     }
@@ -244,7 +248,10 @@ impl StreamWorker {
         let inbox = self.exchange.take(timeout);
         let _step = Activity::Other.enter();
         self.stall_timer.on_iteration_start();
-        self.replicas.read_clock();
+        if self.node_clock.read() {
+            self.decide_time();
+        }
+        self.replicas.set_time(self.node_clock.now());
         self.replicas.measure_output(&self.exchange);
         if inbox.stop {
             self.state = State::Stopping;
@@ -279,6 +286,15 @@ impl StreamWorker {
         self.stall_timer.on_iteration_end();
     }
 
+    /// Compares the system clock with those of the other nodes, and passes the result to the streams.
+    fn decide_time(&mut self) {
+        let members = self.raft.status(META, self.clock.elapsed_ns()).map_or(0, |meta| meta.voters.len());
+        if let Some(text) = self.node_clock.decide(members, self.proposer.format.has(Rule::POSTPONED_AGEING)) {
+            self.events.warn(text);
+        }
+        self.replicas.set_time(self.node_clock.now());
+    }
+
     /// An index that was used survives the first round, so it is evicted only if the unused ones are not enough.
     #[cold]
     fn trim_index_cache(&self) {
@@ -294,10 +310,9 @@ impl StreamWorker {
         if has_resumed || self.replicas.has_work() || self.proposer.has_work(&self.raft, &self.replicas) {
             return Some(Duration::ZERO);
         }
-        let deadline = self
-            .replicas
-            .next_due()
-            .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
+        let deadline = self.replicas.next_due().map(|(deadline, _)| {
+            Duration::from_nanos(deadline.saturating_sub(self.node_clock.timer_ns()).max(0) as u64)
+        });
         let deadlines =
             self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
         let deadlines = deadlines.chain(self.api_reads.due_ns()).chain(self.proposer.due_ns(&self.replicas));
@@ -333,6 +348,7 @@ impl StreamWorker {
                     let _step = Activity::Raft.enter();
                     let now_ns = self.clock.elapsed_ns();
                     for record in stream_input::records(batch) {
+                        self.node_clock.receive(record.headers);
                         match record.reply {
                             [] => self.raft.step(record.payload, now_ns),
                             sender => self.handle_scrub_message(sender, record.payload),

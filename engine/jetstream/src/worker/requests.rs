@@ -151,7 +151,8 @@ impl StreamWorker {
                 self.has_payload_files = Rule::PAYLOAD_FILES.holds_in(version);
                 self.raft.allow_overlapping_writes(Rule::OVERLAPPING_WRITES.holds_in(version));
                 self.dirs.allow_page_files(Rule::PAGE_FILES.holds_in(version));
-                self.proposer.format = Format::for_store(version)
+                self.proposer.format = Format::for_store(version);
+                self.decide_time()
             }
             Operation::SetGuarantees { allows_sync_intervals, reads_locally } => {
                 self.raft.forbid_sync_intervals(!allows_sync_intervals);
@@ -229,6 +230,7 @@ impl StreamWorker {
                 return reply(OperationReply::Survey(self.replicas.survey(group, after, views)))
             }
             Operation::NearQuotas {} => return reply(OperationReply::NearQuotas(self.replicas.near_quotas())),
+            Operation::ClockProblem {} => return reply(OperationReply::ClockProblem(self.node_clock.problem())),
             Operation::DiskWaits {} => return reply(OperationReply::DiskWaits(disk_waits())),
             Operation::LocalUsage {} => {
                 return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))

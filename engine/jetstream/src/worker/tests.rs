@@ -4,6 +4,7 @@
 
 mod catch_up;
 mod checkpoints;
+mod clocks;
 mod consumers;
 mod direct_gets;
 mod long_entries;
@@ -29,7 +30,7 @@ use natsfleet_streams::raft::Role;
 use natsfleet_streams::stream::{Effects, InboundKind};
 
 use super::StreamWorker;
-use crate::clock::Clock;
+use crate::clock::{Clock, ClockFaults};
 use crate::exchange::events::EventQueue;
 use crate::exchange::{Exchange, Request};
 use crate::interface::{
@@ -48,7 +49,7 @@ impl Exchange {
 /// Simulated time per step, and the number of steps after which a wait fails.
 const STEP_NS: u64 = 1_000_000;
 const STEPS_MAX: u32 = 30_000;
-const START_NS: u64 = 1_700_000_000_000_000_000;
+const START_NS: u64 = 1_800_000_000_000_000_000;
 const RAFT_PREFIX: &str = "raft.";
 const GROUP: u32 = 4;
 const META: u32 = 0;
@@ -63,6 +64,7 @@ struct Member {
     is_partitioned: bool,
     /// Encryption keys for the next start.
     keys: Keys,
+    clock_faults: &'static ClockFaults,
 }
 
 /// A message to a client.
@@ -130,6 +132,7 @@ impl Cluster {
                 events: Vec::new(),
                 is_partitioned: false,
                 keys: Keys::default(),
+                clock_faults: Box::leak(Box::default()),
             });
             cluster.start(cluster.members.len() as u32);
         }
@@ -166,8 +169,11 @@ impl Cluster {
             keys: self.members[number as usize - 1].keys.clone(),
         };
         // The wall clock seeds Raft, so every start needs a different time.
-        let clock =
-            Clock::Manual { start_ns: self.wall_ns.fetch_add(STEP_NS, Ordering::Relaxed), wall_ns: self.wall_ns };
+        let clock = Clock::Manual {
+            start_ns: self.wall_ns.fetch_add(STEP_NS, Ordering::Relaxed),
+            wall_ns: self.wall_ns,
+            faults: self.member(number).clock_faults,
+        };
         let member = self.member(number);
         (member.exchange, member.events) = (new_exchange(), Vec::new());
         let worker = StreamWorker::open(Arc::clone(&member.exchange), clock, Arc::clone(&member.outbox), &node);
@@ -219,7 +225,12 @@ impl Cluster {
                     match subject.strip_prefix(RAFT_PREFIX) {
                         Some(node) if !member.is_partitioned => {
                             let node: u32 = node.parse().unwrap();
-                            packets.push((node, message.reply.to_vec(), message.payload.to_vec()));
+                            packets.push((
+                                node,
+                                message.reply.to_vec(),
+                                message.headers.to_vec(),
+                                message.payload.to_vec(),
+                            ));
                         }
                         Some(_) => {}
                         None => {
@@ -234,8 +245,8 @@ impl Cluster {
                 }
             }
         }
-        self.packet_bytes = packets.iter().map(|(_, _, payload)| payload.len()).sum();
-        for (node, reply, payload) in packets {
+        self.packet_bytes = packets.iter().map(|(.., payload)| payload.len()).sum();
+        for (node, reply, headers, payload) in packets {
             if self.deaf_to_repairs.contains(&node)
                 && !reply.is_empty()
                 && payload[0] == crate::maintenance::repairs::REQUEST
@@ -245,7 +256,8 @@ impl Cluster {
             let member = self.member(node);
             if member.worker.is_some() && !member.is_partitioned {
                 let mut bytes = Vec::new();
-                Record { tag: PACKET, subject: b"", reply: &reply, headers: b"", payload: &payload }.push(&mut bytes);
+                Record { tag: PACKET, subject: b"", reply: &reply, headers: &headers, payload: &payload }
+                    .push(&mut bytes);
                 member.exchange.push_incoming(bytes, 0);
             }
         }

@@ -27,8 +27,8 @@ pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, Str
 pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub use consumer_state::{ConsumerState, SavedPosition};
 pub(crate) use consumer_state::{InitialMessages, OrderedState, Part, PendingMessage, SequencePair};
-pub use context::CLOCK_STEP_NS;
-pub(crate) use context::{ClockStep, StreamContext};
+pub(crate) use context::{next_timestamp, ClockStep, StreamContext};
+pub use context::{WallClock, CLOCK_STEP_NS};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub(crate) use error::require;
 pub use error::ApiError;

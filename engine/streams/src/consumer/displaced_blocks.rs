@@ -54,7 +54,7 @@ impl Consumers {
             let filter = &consumer.filter;
             let count = if filter.is_all() { *messages } else { subjects.count(|name| filter.matches(name)) };
             if ctx.is_leader {
-                consumer.on_displaced(seqs.start, count, ctx.time_ns);
+                consumer.on_displaced(seqs.start, count, ctx.now_ns);
             }
             consumer.uncount(seqs.start, count);
         }

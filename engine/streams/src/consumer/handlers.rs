@@ -98,7 +98,7 @@ impl Consumer {
     ) {
         let inbox = message.reply;
         if inbox.is_empty() {
-            return self.adopt_pin(body, ctx.now_ns);
+            return self.adopt_pin(body, ctx.clock, ctx.now_ns);
         }
         let account = ctx.setup.account;
         if self.config.is_push() {

@@ -22,16 +22,17 @@ impl Consumer {
         let is_counting = self.is_counting(ctx.store, ctx.step);
         let num_pending = if is_counting { 0 } else { self.num_pending(ctx.store) };
         let (position, leader, paused) = (&self.position, &self.leader, self.is_paused(ctx.now_ns));
+        let format_timer = |timer_ns| format_time(ctx.clock.to_wall(timer_ns));
         let sequence_info = |pair: SequencePair, last_ns: i64| SequenceInfo {
             consumer_seq: pair.consumer,
             stream_seq: pair.stream,
-            last_active: if last_ns == 0 { String::new() } else { format_time(last_ns) },
+            last_active: if last_ns == 0 { String::new() } else { format_timer(last_ns) },
         };
         let ack_floor = position.reported_ack_floor();
         let group_state = |group: &String| PriorityGroupState {
             group: group.clone(),
             pinned_client_id: leader.pin.as_ref().map(|pin| pin.id.to_string()).unwrap_or_default(),
-            pinned_ts: format_time(leader.pin.as_ref().map_or(i64::MIN, |pin| pin.since_ns)),
+            pinned_ts: format_time(leader.pin.as_ref().map_or(i64::MIN, |pin| ctx.clock.to_wall(pin.since_ns))),
         };
         let has_work = num_pending > 0 || !leader.redeliveries.is_empty();
         ConsumerView {
@@ -50,7 +51,7 @@ impl Consumer {
             pause_remaining: if paused { self.paused_until_ns - ctx.now_ns } else { 0 },
             priority_groups: self.config.priority_groups.first().map(group_state).into_iter().collect(),
             held_back: self.blocked_reason(ctx.now_ns).filter(|_| has_work).unwrap_or_default(),
-            stuck_since: self.stuck_since_ns().map(format_time).unwrap_or_default(),
+            stuck_since: self.stuck_since_ns().map(format_timer).unwrap_or_default(),
             ..ConsumerView::default()
         }
     }

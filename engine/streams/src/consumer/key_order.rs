@@ -100,11 +100,11 @@ impl Consumer {
         ctx: &StreamContext<'_>,
     ) {
         let is_first = self.position.pass_to((seq, gap_end), &mut self.filter, store);
-        self.position.apply_delivery(seq, consumer_seq, ctx.time_ns, || is_first && store.contains(seq));
+        self.position.apply_delivery(seq, consumer_seq, ctx.entry_timer_ns(), || is_first && store.contains(seq));
         if std::mem::take(&mut self.position.has_added_pending) && ctx.is_leader {
-            // The leader restarted its consumers, after a clock step, while this record was being committed.
+            // The leader restarted its consumers while this record was being committed.
             (self.leader.key_search, self.leader.num_pending) = (None, None);
-            self.resume_timers(ctx.time_ns);
+            self.resume_timers(ctx.now_ns);
         }
     }
 

@@ -56,7 +56,7 @@ pub(crate) use registry::Consumers;
 pub(crate) use start::InitialSearch;
 pub(crate) use state::StateDraft;
 
-use crate::api::{Effects, StreamContext, StreamSetup};
+use crate::api::{Effects, StreamContext, StreamSetup, WallClock};
 use crate::encoding::binary::{push_string, Reader};
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
@@ -81,7 +81,9 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) setup: &'a StreamSetup,
     pub(crate) recent_deliveries: &'a mut RecentDeliveries,
     pub(crate) rng: &'a mut Rng,
+    /// The monotonic time, which all of a consumer's timers and times are on.
     pub(crate) now_ns: i64,
+    pub(crate) clock: WallClock,
     pub(crate) format: Format,
 }
 
@@ -175,7 +177,7 @@ pub(crate) struct Consumer {
     /// Every replica keeps it up to date, so that a new leader need not count the pending messages.
     tally: Tally,
     position: Position,
-    /// `i64::MIN` when it is not paused.
+    /// `i64::MIN` when it is not paused. It moves when the wall clock is stepped.
     paused_until_ns: i64,
     /// The stream's last sequence at creation. Only messages up to it are replayed at their original rate.
     replay_to: u64,
@@ -215,6 +217,7 @@ impl Consumer {
         let mut consumer = Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup);
         consumer.tally = Tally::none_from(replay_to + 1);
         consumer.configure_order(ctx.format);
+        consumer.shift_pause(-ctx.clock.offset_ns);
         consumer
     }
 
@@ -290,7 +293,7 @@ impl Consumer {
         self.stored_config = encode_config(&config);
         let previous = std::mem::replace(&mut self.config, config);
         if ctx.is_leader {
-            self.adapt_delivery(&previous, ctx.time_ns);
+            self.adapt_delivery(&previous, ctx.now_ns);
         }
         // The API refuses such a change, after which the position would not say what is left to deliver.
         let (rule, previous_rule) = (KeyRule::of(&self.config), KeyRule::of(&previous));
@@ -329,13 +332,20 @@ impl Consumer {
 
     /// Pauses until `until_ns`. A past time resumes the consumer, and `i64::MIN` also clears `pause_until`.
     pub(crate) fn pause(&mut self, until_ns: i64, ctx: &StreamContext<'_>) {
-        self.paused_until_ns = if until_ns > ctx.time_ns { until_ns } else { i64::MIN };
+        self.paused_until_ns = if until_ns > ctx.time_ns { ctx.clock.to_timer(until_ns) } else { i64::MIN };
         self.config.pause_until =
             if until_ns == i64::MIN { String::new() } else { crate::encoding::times::format_time(until_ns) };
         if ctx.format.has(Rule::PAUSE_SETS_API_LEVEL) {
             self.config.refresh_api_level();
         }
         self.stored_config = encode_config(&self.config);
+    }
+
+    /// Moves the end of a pause. Returns false if there is none.
+    fn shift_pause(&mut self, by_ns: i64) -> bool {
+        let has_pause = self.paused_until_ns != i64::MIN;
+        self.paused_until_ns = self.paused_until_ns.saturating_add(if has_pause { by_ns } else { 0 });
+        has_pause
     }
 
     pub(crate) fn is_paused(&self, now_ns: i64) -> bool {
@@ -450,8 +460,8 @@ impl Consumer {
         let mut is_outside_filter = false;
         let has_timers = ctx.format.has(Rule::LOGGED_TIMERS);
         self.position.has_timers = has_timers;
-        let sent_ns = if has_timers { ctx.time_ns } else { 0 };
-        self.leader.delivered_ns = ctx.time_ns;
+        let sent_ns = if has_timers { ctx.entry_timer_ns() } else { 0 };
+        self.leader.delivered_ns = ctx.entry_timer_ns();
         let (mut removed, delivered) = (Vec::new(), self.position.delivered);
         let (committed, gap_end) = (self.position.committed.stream, self.pass_over_gap());
         while let Some(DeliveryRun { seq, consumer_seq, length }) = DeliveryRun::read(rest) {
@@ -477,7 +487,7 @@ impl Consumer {
         self.position.settle_ordered_floor();
         self.position.free_passed_initial_seqs();
         if !removed.is_empty() {
-            self.leader.acked_ns = ctx.time_ns;
+            self.leader.acked_ns = ctx.entry_timer_ns();
         }
         // Only now is it known which later messages are pending.
         removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
@@ -486,9 +496,9 @@ impl Consumer {
         if !ctx.is_leader {
             self.leader.num_pending = None;
         } else if has_added_pending || self.position.delivered != delivered {
-            // The leader restarted its consumers, after a clock step, while this record was being committed.
+            // The leader restarted its consumers while this record was being committed.
             self.leader.num_pending = None;
-            self.resume_timers(ctx.time_ns);
+            self.resume_timers(ctx.now_ns);
         }
         is_outside_filter
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::pull::{PullRequest, NEVER};
 use super::{status, Consumer, ConsumerContext};
 use crate::api::PriorityPolicy;
-use crate::api::{Notification, NotificationKind};
+use crate::api::{Notification, NotificationKind, WallClock};
 use crate::store::BlockStorage;
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -26,6 +26,13 @@ pub(super) struct Pin {
     pub(super) since_ns: i64,
     /// When the pin expires unless the client pulls again.
     until_ns: i64,
+}
+
+impl Pin {
+    /// Returns the pin as the next leader receives it.
+    pub(super) fn on_wall_clock(&self, clock: WallClock) -> Self {
+        Self { since_ns: clock.to_wall(self.since_ns), until_ns: clock.to_wall(self.until_ns), ..self.clone() }
+    }
 }
 
 impl Consumer {
@@ -103,12 +110,12 @@ impl Consumer {
     }
 
     /// Continues the pin that the previous leader has sent as a pull request without a reply subject.
-    pub(super) fn adopt_pin(&mut self, body: &[u8], now_ns: i64) {
+    pub(super) fn adopt_pin(&mut self, body: &[u8], clock: WallClock, now_ns: i64) {
         if self.config.priority_policy == PriorityPolicy::PinnedClient && self.leader.pin.is_none() {
             let until_ns = now_ns.saturating_add(self.config.priority_timeout);
             let pin = serde_json::from_slice::<Pin>(body).ok();
             let pin = pin.filter(|pin| self.config.priority_groups.iter().any(|group| **group == *pin.group));
-            self.leader.pin = pin.map(|pin| Pin { until_ns, ..pin });
+            self.leader.pin = pin.map(|pin| Pin { since_ns: clock.to_timer(pin.since_ns), until_ns, ..pin });
         }
     }
 

@@ -6,7 +6,7 @@
 use super::handlers::confirm_ack;
 use super::pending::Section;
 use super::{Consumer, ConsumerConfig, ConsumerContext, Consumers};
-use crate::api::{Effects, StreamContext};
+use crate::api::{Effects, StreamContext, WallClock};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 use crate::entry::{push_record, RecordKind};
@@ -48,7 +48,8 @@ impl Consumer {
         if !ctx.format.has(Rule::LOGGED_TIMERS) {
             return confirm_ack(reply, ctx);
         }
-        self.propose_progress(TIMER, seq, &[&ctx.now_ns.to_le_bytes(), &delay_ns.to_le_bytes(), reply], ctx.out);
+        let sent_ns = ctx.clock.to_wall(ctx.now_ns);
+        self.propose_progress(TIMER, seq, &[&sent_ns.to_le_bytes(), &delay_ns.to_le_bytes(), reply], ctx.out);
     }
 
     /// Call before proposing `config`. A new filter does not return to messages that the old one has passed over.
@@ -81,18 +82,19 @@ impl Consumer {
         let (TIMER, Some(sent_ns), Some(delay_ns)) = (kind, rest.i64(), rest.i64()) else { return };
         self.position.has_timers = true;
         if is_current {
-            self.leader.delivered_ns = ctx.time_ns;
+            self.leader.delivered_ns = ctx.entry_timer_ns();
         }
         if ctx.is_leader {
             if !rest.0.is_empty() {
                 ctx.out.send(ctx.address(), rest.0, b"", b"", b"");
             }
         } else if is_current {
-            self.position.pending.update(seq, |entry| (entry.sent_ns, entry.delay_ns) = (sent_ns, delay_ns));
+            let timer = (ctx.clock.to_timer(sent_ns), delay_ns);
+            self.position.pending.update(seq, |entry| (entry.sent_ns, entry.delay_ns) = timer);
         }
     }
 
-    /// Keeps the time left on each timer after the wall clock was stepped.
+    /// Moves each timer to a clock that is `step_ns` ahead.
     pub(crate) fn shift_timers(&mut self, step_ns: i64) {
         self.position.pending.update_all(|entry| {
             if entry.sent_ns != 0 {
@@ -115,6 +117,14 @@ impl Consumer {
         });
         self.position.pending.encode_completed(0..=u64::MAX);
         is_complete.then_some(())
+    }
+}
+
+/// Converts the result of `save_timers` to the wall clock, which is the only one that another process shares.
+#[cold]
+pub(super) fn convert_saved_timers(timers: &mut [u8], clock: WallClock) {
+    for sent in timers.chunks_exact_mut(16).filter_map(<[u8]>::first_chunk_mut) {
+        *sent = clock.to_wall_if_set(i64::from_le_bytes(*sent)).to_le_bytes();
     }
 }
 

@@ -13,7 +13,7 @@ use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::table::ConsumerTable;
 use super::{Consumer, ConsumerContext};
-use crate::api::{Effects, StreamSetup};
+use crate::api::{Effects, StreamSetup, WallClock};
 use crate::encoding::binary::Reader;
 use crate::encoding::pieces::Pieces;
 use crate::formats::{Format, Rule};
@@ -435,6 +435,13 @@ impl Consumers {
         }
     }
 
+    /// Moves the ends of the pauses, which are set by the wall clock.
+    pub(crate) fn shift_pauses(&mut self, by_ns: i64, is_leader: bool) {
+        let paused = self.list.iter_unsaved_mut().filter_map(|each| each.shift_pause(by_ns).then_some(each.number));
+        let paused: Vec<u32> = paused.filter(|_| is_leader).collect();
+        paused.into_iter().for_each(|number| self.wake(number));
+    }
+
     /// Starts or stops delivering.
     pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
         self.ready.clear();
@@ -523,8 +530,8 @@ impl Consumers {
     }
 
     /// Sends all pull requests to the next leader.
-    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, now_ns: i64, out: &mut Effects) {
-        self.iter_mut().for_each(|consumer| consumer.forward_requests(setup, now_ns, out));
+    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, clock: WallClock, now_ns: i64, out: &mut Effects) {
+        self.iter_mut().for_each(|consumer| consumer.forward_requests(setup, clock, now_ns, out));
     }
 
     /// Estimates the bytes that `save` writes.
@@ -535,15 +542,18 @@ impl Consumers {
     }
 
     /// Writes the consumers, and then the section with their redelivery timers, which format 1 does not have.
-    pub(crate) fn save(&mut self, format: Format, out: &mut Pieces) {
+    pub(crate) fn save(&mut self, format: Format, clock: WallClock, out: &mut Pieces) {
         out.open().extend_from_slice(&self.next_number.to_le_bytes());
         out.open().extend_from_slice(&(self.list.len() as u32 - self.early_count).to_le_bytes());
         let runs: Vec<_> = self.list.encoded().collect();
         runs.iter().flat_map(|run| &run.states).for_each(|piece| out.share(piece));
-        runs.iter()
-            .filter(|_| format.has(Rule::LOGGED_TIMERS))
-            .flat_map(|run| &run.timers)
-            .for_each(|piece| out.share(piece));
+        let timers = runs.iter().filter(|_| format.has(Rule::LOGGED_TIMERS)).flat_map(|run| &run.timers);
+        if !clock.is_stepped() {
+            return timers.for_each(|piece| out.share(piece));
+        }
+        let (start, out) = (out.open().len(), out.open());
+        timers.for_each(|piece| out.extend_from_slice(piece));
+        super::progress::convert_saved_timers(&mut out[start..], clock);
     }
 
     pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {

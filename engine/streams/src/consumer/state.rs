@@ -4,7 +4,7 @@ use super::passed_over::PassedOver;
 use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
-use crate::api::{ConsumerState, InitialMessages, OrderedState, Part, PendingMessage};
+use crate::api::{ConsumerState, InitialMessages, OrderedState, Part, PendingMessage, WallClock};
 use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Step, Store, Unfinished, SEQUENCE_MAX};
 
@@ -23,6 +23,7 @@ impl Consumer {
         draft: &mut StateDraft,
         store: &Store<B>,
         step: Step,
+        clock: WallClock,
     ) -> Result<ConsumerState, Unfinished> {
         let position = &self.position;
         // Only the log says which messages an ordered consumer has passed over.
@@ -32,7 +33,7 @@ impl Consumer {
             store.add_work(2);
             // The backup format has no NAK delay. It dates the delivery so that the ack wait ends with the delay.
             let shift_ns = if entry.delay_ns > 0 { entry.delay_ns - self.config.ack_wait } else { 0 };
-            let timestamp = entry.sent_ns.saturating_add(shift_ns);
+            let timestamp = clock.to_wall_if_set(entry.sent_ns).saturating_add(shift_ns);
             draft.state.pending.insert(entry.seq, PendingMessage { sequence: entry.consumer_seq, timestamp });
             draft.state.redelivered.extend((entry.attempts > 1).then(|| (entry.seq, entry.attempts - 1)));
             draft.next_seq = entry.seq + 1;
@@ -80,7 +81,7 @@ impl Consumer {
         &mut self,
         state: &ConsumerState,
         store: &Store<B>,
-        now_ns: i64,
+        (now_ns, clock): (i64, WallClock),
         format: Format,
     ) -> bool {
         let replaces = matches!(state.part, None | Some(Part::First));
@@ -110,7 +111,7 @@ impl Consumer {
         let exists = |seq: u64| seq <= delivered.stream && store.contains(seq);
         for (&seq, message) in state.pending.iter().filter(|(seq, _)| exists(**seq)) {
             let attempts = state.redelivered.get(&seq).map_or(1, |count| count.saturating_add(1));
-            let delay_ns = match message.timestamp.saturating_sub(now_ns) {
+            let delay_ns = match message.timestamp.saturating_sub(clock.to_wall(now_ns)) {
                 ahead_ns @ 1.. => ahead_ns.saturating_add(self.config.ack_wait),
                 _ => 0,
             };

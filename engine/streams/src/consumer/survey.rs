@@ -2,7 +2,7 @@
 
 use super::trend::{Sample, Situation, Trend, WINDOW_NS};
 use super::{Consumer, ConsumerContext, ReplayPolicy};
-use crate::api::{ConsumerLosses, ConsumerTrend, Discard, StreamConfig};
+use crate::api::{ConsumerLosses, ConsumerTrend, Discard, StreamConfig, WallClock};
 use crate::encoding::times::parse_duration;
 use crate::store::BlockStorage;
 
@@ -112,7 +112,7 @@ impl Consumer {
     }
 
     /// Returns the summary of the last survey.
-    pub(crate) fn trend(&self, now_ns: i64) -> Option<ConsumerTrend> {
+    pub(crate) fn trend(&self, now_ns: i64, clock: WallClock) -> Option<ConsumerTrend> {
         let Activity { watch, pulled_ns, refused_pull, .. } = &self.leader.activity;
         let watch = watch.as_ref()?;
         let refused = refused_pull.as_ref().filter(|refused| now_ns - refused.at_ns < PULL_GAP_NS);
@@ -121,6 +121,7 @@ impl Consumer {
             last_pull_s,
             pull_error: refused.map(|refused| refused.status.clone()).unwrap_or_default(),
             failing_seq: if watch.is_failing { watch.unacknowledged.seq } else { 0 },
+            since_ns: clock.to_wall_if_set(watch.trend.summary.since_ns),
             ..watch.trend.summary.clone()
         })
     }
@@ -169,7 +170,7 @@ impl Consumer {
         found.into_iter().for_each(|seq| oldest.advance(seq.unwrap_or(0), ctx.now_ns));
         if oldest.seq > 0 && !oldest.is_timestamp && ctx.store.await_message(oldest.seq, ctx.step).is_ok() {
             if let Ok(Some(time_ns)) = ctx.store.time_of(oldest.seq) {
-                (oldest.time_ns, oldest.is_timestamp) = (time_ns, true);
+                (oldest.time_ns, oldest.is_timestamp) = (ctx.clock.to_timer(time_ns), true);
             }
         }
         ctx.store.end_disk_wait();

@@ -7,7 +7,7 @@ use super::position::SequencePair;
 use super::pull::{PullRequest, NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
 use crate::api::AckPolicy;
-use crate::api::{Address, Effects, StreamSetup};
+use crate::api::{Address, Effects, StreamSetup, WallClock};
 use crate::api::{Notification, NotificationKind};
 use crate::store::BlockStorage;
 
@@ -152,7 +152,7 @@ impl Consumer {
     }
 
     /// Sends the pin and what is left of each pull request to the next leader, as if its client had pulled again.
-    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, now_ns: i64, out: &mut Effects) {
+    pub(crate) fn forward_requests(&mut self, setup: &StreamSetup, clock: WallClock, now_ns: i64, out: &mut Effects) {
         let (account, last) = (setup.account, self.heartbeat_position());
         let name = &self.name;
         let push_subject =
@@ -160,7 +160,7 @@ impl Consumer {
         if let Some(pin) = &self.leader.pin {
             let mut message = begin_forward(&mut out.outgoing, account, setup.group);
             message.subject(push_subject);
-            message.payload(|out| out.extend(serde_json::to_vec(pin).unwrap_or_default()));
+            message.payload(|out| out.extend(serde_json::to_vec(&pin.on_wall_clock(clock)).unwrap_or_default()));
         }
         for request in self.leader.waiting.take_all() {
             if request.no_wait && request.delivered > 0 {

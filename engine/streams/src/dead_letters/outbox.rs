@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::letter::Letter;
 use super::queue::{Load, Queue};
 use super::wire::{read_text, Receipt};
-use crate::api::{ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage, StuckLetters};
+use crate::api::{
+    ConsumerState, DeadLetterBacklog, Notification, NotificationKind, PendingMessage, StuckLetters, WallClock,
+};
 use crate::api::{Effects, StreamContext};
 use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
@@ -165,10 +167,12 @@ impl Outbox {
     }
 
     /// Lists the queues that their target fails to store.
-    pub(crate) fn stuck(&self) -> Vec<StuckLetters> {
+    pub(crate) fn stuck(&self, clock: WallClock) -> Vec<StuckLetters> {
         let failing = self.describe(None).into_iter().filter(|backlog| !backlog.error.is_empty());
         let since_ns = |target: &String| self.queues.get(target).map_or(0, Queue::first_attempt_ns);
-        failing.map(|backlog| StuckLetters { since_ns: since_ns(&backlog.stream), backlog }).collect()
+        failing
+            .map(|backlog| StuckLetters { since_ns: clock.to_wall_if_set(since_ns(&backlog.stream)), backlog })
+            .collect()
     }
 
     /// Lists a consumer's waiting letters as unacknowledged in its backup, whose format has no place for an outbox.

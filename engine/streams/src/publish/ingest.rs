@@ -160,8 +160,9 @@ impl Ingest {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> u64 {
+        let time_ns = ctx.next_timestamp(contents.store().totals().last_time_ns);
         if contents.lacks_interest(inbound.subject, ctx) {
-            return contents.store_mut().skip_message(ctx.time_ns);
+            return contents.store_mut().skip_message(time_ns);
         }
         let marker_ttl = ctx.marker_ttl_ns();
         let ttl = match requested_ttl {
@@ -183,7 +184,7 @@ impl Ingest {
             }
             _ => inbound.headers,
         };
-        let seq = contents.append(&InboundMessage { headers, ..*inbound }, ctx.time_ns, ttl, ctx.is_leader);
+        let seq = contents.append(&InboundMessage { headers, ..*inbound }, time_ns, ttl, ctx.is_leader);
         if let (Some(previous), Some(republisher)) = (previous, &mut self.republisher) {
             republisher.send(seq, previous, contents.store_mut(), ctx);
         }

@@ -5,7 +5,7 @@ use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
 use crate::encoding::pieces::Pieces;
-use crate::formats::Format;
+use crate::formats::{Format, Rule};
 use crate::store::{BlockStorage, Halt, Step, Store, Unfinished, Unreadable, MESSAGE_WORK};
 
 /// TTL deadlines and the position of the `max_age` scan.
@@ -17,6 +17,27 @@ pub(crate) struct Expiry {
     /// Cached sequence and timestamp of the oldest message.
     oldest: (u64, i64),
     after_step: AfterStep,
+    ahead: Option<Ahead>,
+}
+
+/// What decides which message `max_age` removes next, apart from the messages.
+#[derive(Clone, Copy)]
+pub(super) struct AgeScan<'a> {
+    pub(super) config: &'a StreamConfig,
+    /// The stream's time.
+    pub(super) time_ns: i64,
+    pub(super) format: Format,
+}
+
+/// The progress of the search past the oldest messages, which a clock that ran ahead has stamped. No checkpoint has it, so
+/// it is only used where a new search would pass the same messages.
+#[derive(Clone, Copy, Debug)]
+struct Ahead {
+    /// The messages before this sequence have no timestamp before `earliest_ns`, or never expire.
+    until: u64,
+    earliest_ns: i64,
+    /// The timestamp of the message `until`, once the search has stopped there.
+    found_ns: Option<i64>,
 }
 
 /// The result of the last search for the first message after the clock was stepped back. No checkpoint has it, so it
@@ -75,8 +96,9 @@ impl Expiry {
         step: Step,
         ctx: &StreamContext<'_>,
     ) -> Result<Option<u64>, Halt> {
-        let (config, now_ns) = (ctx.config, ctx.time_ns);
-        while let Some((seq, time_ns)) = self.oldest(store, config, step)? {
+        let (config, now_ns) = (ctx.config, ctx.ageing_ns);
+        let scan = AgeScan { config, time_ns: ctx.time_ns, format: ctx.format };
+        while let Some((seq, time_ns)) = self.oldest(store, scan, step)? {
             store.check_step(step)?;
             if time_ns.saturating_add(config.max_age) > now_ns {
                 break;
@@ -92,15 +114,18 @@ impl Expiry {
 
     pub(super) fn restart_age_scan(&mut self) {
         (self.oldest, self.age_exempt_until, self.after_step) = ((0, 0), 0, AfterStep::default());
+        self.ahead = None;
     }
 
     pub(super) fn due_ns(
         &mut self,
         store: &mut Store<impl BlockStorage>,
-        config: &StreamConfig,
+        scan: AgeScan<'_>,
     ) -> Result<Option<i64>, Unfinished> {
-        let by_age = match store.run_aside(|store, step| self.oldest(store, config, step)) {
-            Ok(oldest) => oldest.map(|(_, time_ns)| time_ns.saturating_add(config.max_age)),
+        let by_age = match store.run_aside(|store, step| self.oldest(store, scan, step)) {
+            Ok(oldest) => oldest.map(|(_, time_ns)| {
+                time_ns.min(self.ahead.map_or(i64::MAX, |ahead| ahead.earliest_ns)).saturating_add(scan.config.max_age)
+            }),
             Err(Halt::Unfinished) => return Err(Unfinished),
             // The stream is asked again when the message has been repaired or removed.
             Err(Halt::Unreadable(_)) => None,
@@ -113,10 +138,10 @@ impl Expiry {
     fn oldest(
         &mut self,
         store: &mut Store<impl BlockStorage>,
-        config: &StreamConfig,
+        scan: AgeScan<'_>,
         step: Step,
     ) -> Result<Option<(u64, i64)>, Halt> {
-        if config.max_age <= 0 {
+        if scan.config.max_age <= 0 {
             return Ok(None);
         }
         let first = store.totals().first_seq.max(self.age_exempt_until + 1);
@@ -127,11 +152,49 @@ impl Expiry {
             let found = find_time(store, seq, |_| true)?;
             self.oldest = (seq, found.map_or(store.totals().last_time_ns, |(_, time_ns)| time_ns));
         }
-        Ok(Some((seq, self.age_start_ns(store, seq, self.oldest.1)?)))
+        if !scan.format.has(Rule::OWN_AGES) {
+            return Ok(Some((seq, self.age_start_ns(store, seq, self.oldest.1)?)));
+        }
+        let present_ns = scan.time_ns.saturating_add(CLOCK_STEP_NS);
+        if self.oldest.1 <= present_ns || store.totals().last_time_ns > present_ns {
+            self.ahead = None;
+            return Ok(Some(self.oldest));
+        }
+        Ok(self.find_present(store, scan, step)?.or(Some(self.oldest)))
     }
 
-    /// Returns the time from which a message ages. A message stamped by a clock that ran ahead ages from the first
-    /// message after the correction; otherwise it would keep all later messages from expiring.
+    /// Returns the first message that can expire and whose timestamp is not in the future. The oldest one's is, and it would
+    /// otherwise keep all later messages from expiring.
+    #[cold]
+    fn find_present(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        scan: AgeScan<'_>,
+        step: Step,
+    ) -> Result<Option<(u64, i64)>, Halt> {
+        let (present_ns, (first, first_ns)) = (scan.time_ns.saturating_add(CLOCK_STEP_NS), self.oldest);
+        self.ahead.take_if(|ahead| ahead.earliest_ns <= present_ns || ahead.until <= first);
+        let ahead = self.ahead.get_or_insert(Ahead { until: first + 1, earliest_ns: first_ns, found_ns: None });
+        while let Some(seq) = store.next_from(ahead.until) {
+            if let Some(time_ns) = ahead.found_ns.filter(|&time_ns| seq == ahead.until && time_ns <= present_ns) {
+                return Ok(Some((seq, time_ns)));
+            }
+            store.check_step(step)?;
+            store.await_message(seq, step)?;
+            store.add_work(MESSAGE_WORK / 2);
+            let is_exempt = scan.config.allow_msg_ttl && never_expires(store, seq, scan.format)?;
+            // A lost message is left to the entry that reports it.
+            let time_ns = store.message_for_entry(seq)?.filter(|_| !is_exempt).map_or(i64::MAX, |found| found.time_ns);
+            *ahead = match time_ns <= present_ns {
+                true => Ahead { until: seq, found_ns: Some(time_ns), ..*ahead },
+                false => Ahead { until: seq + 1, earliest_ns: ahead.earliest_ns.min(time_ns), found_ns: None },
+            };
+        }
+        Ok(None)
+    }
+
+    /// Returns the time from which a message ages before format 12. A message stamped by a clock that ran ahead ages from
+    /// the first message after the correction.
     fn age_start_ns(
         &mut self,
         store: &mut Store<impl BlockStorage>,

@@ -1,5 +1,6 @@
 //! Removal by count, size and age.
 
+use super::expiry::AgeScan;
 use super::removals::Removal;
 use super::{Cause, Contents, Loading};
 use crate::api::{Discard, StreamConfig, StreamContext};
@@ -122,7 +123,7 @@ impl<B: BlockStorage> Contents<B> {
         ctx: &StreamContext<'_>,
     ) -> Result<Option<FirstBlock>, Unfinished> {
         let is_plain = oldest == self.store.totals().first_seq && ctx.marker_ttl_ns() <= 0;
-        let time_ns = ctx.time_ns.saturating_sub(ctx.config.max_age);
+        let time_ns = ctx.ageing_ns.saturating_sub(ctx.config.max_age);
         let block = self.store.first_block().filter(|block| is_plain && block.next_time_ns <= time_ns);
         let Some(block) = block else { return Ok(None) };
         Ok(self.store.is_first_block_older(time_ns, step)?.then_some(block))
@@ -167,7 +168,7 @@ impl<B: BlockStorage> Contents<B> {
         {
             return Ok(());
         }
-        while let Some(seq) = self.expiry.next_past_deadline(ctx.time_ns) {
+        while let Some(seq) = self.expiry.next_past_deadline(ctx.ageing_ns) {
             self.store.check_step(step)?;
             let marked = self.subject_to_mark(seq, step, ctx)?;
             self.expiry.on_removed(seq);
@@ -185,8 +186,16 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     /// Returns when the next message expires. Fails while the oldest one is being loaded.
-    pub(crate) fn expiry_due_ns(&mut self, config: &StreamConfig) -> Result<Option<i64>, Unfinished> {
-        Ok(self.expiry.due_ns(&mut self.store, config)?.filter(|_| !self.is_expiry_suspended(config)))
+    pub(crate) fn expiry_due_ns(
+        &mut self,
+        config: &StreamConfig,
+        time_ns: i64,
+        format: Format,
+    ) -> Result<Option<i64>, Unfinished> {
+        Ok(self
+            .expiry
+            .due_ns(&mut self.store, AgeScan { config, time_ns, format })?
+            .filter(|_| !self.is_expiry_suspended(config)))
     }
 
     fn is_expiry_suspended(&self, config: &StreamConfig) -> bool {

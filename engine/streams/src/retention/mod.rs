@@ -209,6 +209,7 @@ impl<B: BlockStorage> Contents<B> {
                 recent_deliveries,
                 rng: ctx.rng,
                 now_ns,
+                clock: ctx.clock,
                 format: ctx.format,
             },
         )
@@ -323,7 +324,7 @@ impl<B: BlockStorage> Contents<B> {
             self.store.add_work(2);
             match cause {
                 Cause::Replaced => consumer.on_replaced(seq),
-                Cause::Displaced if is_leader => consumer.on_displaced(seq, 1, ctx.time_ns),
+                Cause::Displaced if is_leader => consumer.on_displaced(seq, 1, ctx.now_ns),
                 Cause::Displaced | Cause::Other => {}
             }
             if let Some((consumer_seq, deliveries)) =

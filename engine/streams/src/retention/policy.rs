@@ -280,7 +280,7 @@ impl<B: BlockStorage> Contents<B> {
         let keeps_all = ctx.config.retention == Retention::Limits;
         let Some(consumer) = self.consumers.get_mut(number) else { return };
         let mut released = std::mem::take(&mut self.released);
-        let removed = consumer.apply_ack(&record, ctx.time_ns, |seq| {
+        let removed = consumer.apply_ack(&record, ctx.entry_timer_ns(), |seq| {
             if !keeps_all {
                 released.push(seq);
             }

@@ -35,7 +35,7 @@ impl<B: BlockStorage> Stream<B> {
         let mut fields = Fields(out);
         fields.raw(&template.head).value(r#","state":"#, &self.state());
         template.push_cluster(&mut fields, replicas)?;
-        fields.time(r#","ts":"#, now_ns).raw("}");
+        fields.time(r#","ts":"#, self.env.clock().to_wall(now_ns)).raw("}");
         (!self.needs_repair() && !self.is_busy()).then_some(())
     }
 
@@ -72,7 +72,7 @@ impl<B: BlockStorage> Stream<B> {
         if view.paused {
             fields.number(r#","paused":true,"pause_remaining":"#, view.pause_remaining);
         }
-        fields.time(r#","ts":"#, now_ns);
+        fields.time(r#","ts":"#, self.env.clock().to_wall(now_ns));
         if !view.priority_groups.is_empty() {
             fields.value(r#","priority_groups":"#, &view.priority_groups);
         }

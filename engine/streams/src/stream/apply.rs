@@ -122,14 +122,10 @@ impl<B: BlockStorage> Stream<B> {
         if !self.env.format().has(Rule::KEY_ORDER) && format.has(Rule::KEY_ORDER) {
             self.contents.consumers_mut().begin_format5();
         }
-        self.contents.consumers_mut().begin_entry(time_ns);
+        self.contents.consumers_mut().begin_entry(self.env.clock().to_timer(time_ns));
         self.env.raise_format(format);
         self.dead_letters.follow_format(format, self.contents.consumers_mut());
-        if let Some(step) = self.env.advance_clock(time_ns) {
-            self.ingest.on_clock_step(step);
-            self.publisher.on_clock_step(step);
-            self.contents.schedules_mut().0.on_clock_step(step);
-        }
+        self.advance_clock(data, time_ns);
         self.must_expire = true;
     }
 
@@ -167,11 +163,11 @@ impl<B: BlockStorage> Stream<B> {
         if cursor.command.is_none() {
             contents.store_mut().unpin();
         }
-        if !matches!(kind, RecordKind::Time | RecordKind::Command) {
+        if !matches!(kind, RecordKind::Time | RecordKind::Command | RecordKind::Clock) {
             contents.forget_checked();
         }
         match kind {
-            RecordKind::Publishes => {}
+            RecordKind::Publishes | RecordKind::Clock => {}
             RecordKind::Publisher => {
                 if publisher.apply(Reader(body), ingest, contents, ctx) {
                     self.leader.end_firing();
@@ -281,7 +277,7 @@ impl<B: BlockStorage> Stream<B> {
                 RecordKind::Deliveries | RecordKind::Ack | RecordKind::ConsumerProgress | RecordKind::DeadLetter => {
                     push_record(&mut out.propose, kind, |record| record.extend_from_slice(body))
                 }
-                RecordKind::Time | RecordKind::Publisher => {}
+                RecordKind::Time | RecordKind::Publisher | RecordKind::Clock => {}
             }
         }
         if out.propose.len() > REFUSED_BYTES_MAX {

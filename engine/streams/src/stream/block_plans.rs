@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::Stream;
+use crate::api::next_timestamp;
 use crate::entry::{self, InboundMessage, InboundMessages, RecordKind};
+use crate::formats::Format;
 use crate::raft::{PayloadPlan, UnappliedEntry};
 use crate::store::{BlockDraft, BlockStorage, Message};
 use crate::wal::{PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
@@ -25,9 +27,10 @@ fn publishes(data: &[u8]) -> impl Iterator<Item = InboundMessage<'_>> {
         .flat_map(|(_, body)| InboundMessages::new(body))
 }
 
-/// The sequence and the time of the last predicted message.
+/// The sequence and the timestamp of the last predicted message, and the stream's time.
 struct Prediction {
     seq: u64,
+    stamp_ns: i64,
     time_ns: i64,
 }
 
@@ -35,9 +38,11 @@ impl Prediction {
     /// Returns the messages that the next entry is expected to store.
     fn advance<'a>(&'a mut self, data: &'a [u8]) -> impl Iterator<Item = Message<'a>> {
         self.time_ns = entry::decode(data).map_or(self.time_ns, |(time_ns, _)| time_ns.max(self.time_ns));
-        publishes(data).map(|InboundMessage { subject, headers, payload, .. }| {
+        let format = entry::format_of(data).unwrap_or(Format::V1);
+        publishes(data).map(move |InboundMessage { subject, headers, payload, .. }| {
             self.seq += 1;
-            Message { seq: self.seq, time_ns: self.time_ns, subject, headers, payload }
+            self.stamp_ns = next_timestamp(self.time_ns, self.stamp_ns, format);
+            Message { seq: self.seq, time_ns: self.stamp_ns, subject, headers, payload }
         })
     }
 }
@@ -58,7 +63,9 @@ impl<B: BlockStorage> Stream<B> {
         {
             return Vec::new();
         }
-        let mut prediction = Prediction { seq: self.store().totals().last_seq, time_ns: self.env.time_ns() };
+        let totals = self.store().totals();
+        let mut prediction =
+            Prediction { seq: totals.last_seq, stamp_ns: totals.last_time_ns, time_ns: self.env.time_ns() };
         logged.iter().for_each(|entry| prediction.advance(entry.data).for_each(drop));
         let mut plans = Vec::new();
         while !new.is_empty() {

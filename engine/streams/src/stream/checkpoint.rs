@@ -245,7 +245,7 @@ impl<B: BlockStorage> Stream<B> {
             self.contents.save_format2(&mut pieces);
         }
         self.ingest.dedupe.save(&mut pieces);
-        self.contents.consumers_mut().save(format, &mut pieces);
+        self.contents.consumers_mut().save(format, self.env.clock(), &mut pieces);
         self.contents.consumers().save_passed_over(pieces.open());
         self.dead_letters.save(format, pieces.open());
         pieces
@@ -255,7 +255,7 @@ impl<B: BlockStorage> Stream<B> {
     /// totals, and the sections of `save` without the redelivery timers. Simulations compare it.
     pub fn replicated_state(&mut self) -> Vec<StatePart> {
         let (format, mut consumers) = (self.env.format(), Pieces::default());
-        self.contents.consumers_mut().save(Format::V1, &mut consumers);
+        self.contents.consumers_mut().save(Format::V1, self.env.clock(), &mut consumers);
         self.contents.consumers().save_passed_over(consumers.open());
         let [mut window, mut deadlines, mut schedules] = <[Pieces; 3]>::default();
         if format.has(Rule::VERSIONED_CHECKPOINTS) {

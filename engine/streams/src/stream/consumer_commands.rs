@@ -82,7 +82,7 @@ impl CreateConsumer {
                 start.inspect(|start| consumer.start_at(start));
                 match early {
                     Some(early) => consumer.continue_from(early),
-                    None => consumer.set_leader(ctx.is_leader, ctx.setup, ctx.time_ns),
+                    None => consumer.set_leader(ctx.is_leader, ctx.setup, ctx.now_ns),
                 }
                 contents.consumers_mut().add(consumer);
                 if ctx.is_leader {
@@ -120,7 +120,7 @@ impl Pause {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let until_ns = parse_time(&self.pause_until).unwrap_or(i64::MIN);
         consumer.pause(until_ns, ctx);
-        let (number, paused) = (consumer.number, consumer.is_paused(ctx.time_ns));
+        let (number, paused) = (consumer.number, consumer.is_paused(ctx.entry_timer_ns()));
         contents.consumers_mut().wake(number);
         let pause_remaining = if paused { until_ns - ctx.time_ns } else { 0 };
         Ok(CommandReply::Pause(PauseResult { paused, pause_until: format_time(until_ns), pause_remaining }))
@@ -181,11 +181,11 @@ impl SetState {
         let from = if self.state.part.is_some() { 0 } else { consumer.first_needed() };
         let needed = if self.state.part.is_some() { Needed::all(0) } else { Needed::by(consumer, ctx) };
         let number = consumer.number;
-        let (consumers, consumer_ctx) = contents.consumer_context(ctx.time_ns, ctx);
-        let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
+        let (consumers, consumer_ctx) = contents.consumer_context(ctx.now_ns, ctx);
+        let ConsumerContext { store, now_ns, clock, format, .. } = consumer_ctx;
         let mut is_outside_filter = false;
         consumers.update(number, store.totals().last_seq, |consumer| {
-            is_outside_filter = consumer.set_state(&self.state, store, now_ns, format);
+            is_outside_filter = consumer.set_state(&self.state, store, (now_ns, clock), format);
         });
         if is_outside_filter {
             consumers.mark_refiltered(number);
@@ -219,7 +219,7 @@ pub(super) fn unpin(
 }
 
 impl<B: BlockStorage> Stream<B> {
-    /// Keeps the time left until each redelivery after the wall clock was stepped. Call before `set_leader(true)`.
+    /// Moves the redelivery timers to a clock that is `step_ns` ahead of theirs. Call before `set_leader(true)`.
     pub fn shift_consumer_timers(&mut self, step_ns: i64) {
         self.contents.consumers_mut().iter_mut().for_each(|consumer| consumer.shift_timers(step_ns));
     }
@@ -230,7 +230,7 @@ pub(super) fn view(
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
 ) -> Result<Box<ConsumerView>, ApiError> {
-    let (consumers, ctx) = contents.consumer_context(ctx.time_ns, ctx);
+    let (consumers, ctx) = contents.consumer_context(ctx.now_ns, ctx);
     let consumer = consumers.get_mut(number).ok_or_else(consumer_not_found)?;
     Ok(Box::new(consumer.view(&ctx)))
 }

@@ -66,7 +66,7 @@ impl<B: BlockStorage> Stream<B> {
         if self.env.is_leader() && !is_leader {
             let (consumers, setup) = (self.contents.consumers_mut(), self.env.setup());
             match self.leader.forwards_pulls {
-                true => consumers.forward_requests(setup, now_ns, out),
+                true => consumers.forward_requests(setup, self.env.clock(), now_ns, out),
                 false => consumers.cancel_requests("409 Leadership Change", setup.account, out),
             }
         }
@@ -189,7 +189,7 @@ impl<B: BlockStorage> Stream<B> {
         if expiry.ok().flatten().is_some_and(|due_ns| due_ns <= now_ns) {
             self.leader.propose_time(now_ns, out);
         }
-        self.late_ttls.tick(now_ns, &mut self.contents, out);
+        self.late_ttls.tick(now_ns, self.env.clock(), &mut self.contents, out);
         let ctx = &mut self.env.context(out);
         self.dead_letters.outbox_mut().tick(now_ns, self.contents.store_mut(), ctx);
         let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
@@ -207,7 +207,8 @@ impl<B: BlockStorage> Stream<B> {
         }
         let expiry = self.expiry_due_ns().unwrap_or(Some(self.leader.expiry_load.due_ns()));
         let expiry = expiry.into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
-        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns()).min(self.late_ttls.due_ns());
+        let retry = retry.unwrap_or(i64::MAX).min(self.dead_letters.outbox().due_ns());
+        let retry = retry.min(self.late_ttls.due_ns(self.env.clock()));
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }
 
@@ -225,9 +226,11 @@ impl<B: BlockStorage> Stream<B> {
         if self.is_busy() {
             return Ok(None);
         }
-        let config = self.env.config();
+        let (config, clock) = (self.env.config(), self.env.clock());
         let others = [self.publisher.due_ns(), self.ingest.expiry_due_ns(config.duplicate_window)];
-        let expiry_ns = self.contents.expiry_due_ns(config)?.into_iter().chain(others.into_iter().flatten()).min();
+        let others = others.into_iter().flatten().map(|time_ns| clock.to_timer(time_ns));
+        let by_age = self.contents.expiry_due_ns(config, self.env.time_ns(), self.env.format())?;
+        let expiry_ns = by_age.map(|time_ns| clock.ageing_due_ns(time_ns)).into_iter().chain(others).min();
         Ok(expiry_ns.map(|expiry_ns| self.leader.time_record_due_ns(expiry_ns)))
     }
 }

@@ -90,7 +90,7 @@ impl<B: BlockStorage> Stream<B> {
             return None;
         }
         let (step, contents) = (self.begin_read(), &mut self.contents);
-        let ctx = &mut StreamContext { time_ns: now_ns, ..self.env.context(out) };
+        let ctx = &mut StreamContext { time_ns: self.env.clock().to_wall(now_ns), now_ns, ..self.env.context(out) };
         let initial_seqs = InitialSearch::default().advance(&create.config, contents.store(), step, ctx).ok()?;
         let identity = (0, create.name.clone(), create.created.clone());
         let consumer = Consumer::new(identity, ((*create.config).clone(), initial_seqs), contents.store_mut(), ctx);

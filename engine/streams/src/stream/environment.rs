@@ -2,7 +2,9 @@
 
 use natsfleet_core::collections::hash::Rng;
 
-use crate::api::{ClockStep, Effects, RefusedPublishes, StreamConfig, StreamContext, StreamSetup, CLOCK_STEP_NS};
+use crate::api::{
+    ClockStep, Effects, RefusedPublishes, StreamConfig, StreamContext, StreamSetup, WallClock, CLOCK_STEP_NS,
+};
 use crate::formats::Format;
 
 /// Owns the values that parts borrow through a [`StreamContext`].
@@ -11,6 +13,11 @@ pub(super) struct Environment {
     setup: StreamSetup,
     config: StreamConfig,
     time_ns: i64,
+    /// It is only read while an entry is applied, so no checkpoint has it.
+    ageing_ns: i64,
+    /// Until the caller sets it, timers follow the time of the entries.
+    now_ns: Option<i64>,
+    clock: WallClock,
     format: Format,
     is_leader: bool,
     rng: Rng,
@@ -26,6 +33,9 @@ impl Environment {
             setup,
             config,
             time_ns: i64::MIN,
+            ageing_ns: i64::MAX,
+            now_ns: None,
+            clock: WallClock::default(),
             format: Format::V1,
             is_leader: false,
             refused: Vec::new(),
@@ -35,8 +45,19 @@ impl Environment {
 
     #[inline]
     pub(super) fn context<'a>(&'a mut self, out: &'a mut Effects) -> StreamContext<'a> {
-        let Self { setup, config, time_ns, format, is_leader, rng, refused, .. } = self;
-        StreamContext { setup, config, time_ns: *time_ns, format: *format, is_leader: *is_leader, rng, refused, out }
+        StreamContext {
+            setup: &self.setup,
+            config: &self.config,
+            time_ns: self.time_ns,
+            ageing_ns: self.ageing_ns.min(self.time_ns),
+            now_ns: self.now_ns.unwrap_or(self.time_ns),
+            clock: self.clock,
+            format: self.format,
+            is_leader: self.is_leader,
+            rng: &mut self.rng,
+            refused: &mut self.refused,
+            out,
+        }
     }
 
     #[inline]
@@ -84,9 +105,27 @@ impl Environment {
         self.time_ns
     }
 
+    #[inline]
+    pub(super) fn clock(&self) -> WallClock {
+        self.clock
+    }
+
+    /// Returns the previous clock, unless this is the first.
+    #[inline]
+    pub(super) fn replace_clock(&mut self, clock: WallClock, now_ns: i64) -> Option<WallClock> {
+        let previous = std::mem::replace(&mut self.clock, clock);
+        self.now_ns.replace(now_ns).map(|_| previous)
+    }
+
+    /// Has the current entry age messages by no later time than this.
+    pub(super) fn limit_ageing(&mut self, ageing_ns: i64) {
+        self.ageing_ns = ageing_ns;
+    }
+
     /// Follows an entry's timestamp. The clock is monotonic unless the leader's clock was stepped back.
     #[inline]
     pub(super) fn advance_clock(&mut self, time_ns: i64) -> Option<ClockStep> {
+        self.ageing_ns = i64::MAX;
         if time_ns < self.time_ns.saturating_sub(CLOCK_STEP_NS) {
             let by_ns = self.time_ns.saturating_sub(time_ns);
             self.time_ns = time_ns;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::command_records::{CommandRecord, CommandV1, EndBatch, NO_PROCESS};
-use crate::api::{Effects, StreamConfig};
+use crate::api::{Effects, StreamConfig, WallClock};
 use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
 use crate::retention::{Contents, Loading};
 use crate::store::{BlockStorage, ReadWindow};
@@ -47,24 +47,30 @@ impl LateTtls {
         }
     }
 
-    pub fn due_ns(&self) -> i64 {
-        let removal_ns = self.removals.first().map_or(i64::MAX, |(due_ns, _)| *due_ns);
+    pub fn due_ns(&self, clock: WallClock) -> i64 {
+        let removal_ns = self.removals.first().map_or(i64::MAX, |(due_ns, _)| clock.ageing_due_ns(*due_ns));
         self.search.map_or(removal_ns, |search| search.due_ns.min(removal_ns))
     }
 
     /// Continues the search and proposes the due removals. Call only on the leader.
-    pub fn tick(&mut self, now_ns: i64, contents: &mut Contents<impl BlockStorage>, out: &mut Effects) {
+    pub fn tick(
+        &mut self,
+        now_ns: i64,
+        clock: WallClock,
+        contents: &mut Contents<impl BlockStorage>,
+        out: &mut Effects,
+    ) {
         if let Some(search) = self.search.take_if(|search| search.due_ns <= now_ns) {
             self.search =
                 self.step(search, contents).map(|next| Search { next, due_ns: now_ns + search.pause_ns, ..search });
         }
-        let mut remove = Vec::new();
+        let (mut remove, time_ns) = (Vec::new(), clock.to_ageing(now_ns));
         while let Some(&(_, seq)) =
-            self.removals.first().filter(|(due_ns, _)| *due_ns <= now_ns && remove.len() < REMOVALS_MAX)
+            self.removals.first().filter(|(due_ns, _)| *due_ns <= time_ns && remove.len() < REMOVALS_MAX)
         {
             self.removals.pop_first();
             if contents.store().contains(seq) {
-                self.removals.insert((now_ns + RETRY_NS, seq));
+                self.removals.insert((time_ns + RETRY_NS, seq));
                 remove.push([seq, seq]);
             }
         }

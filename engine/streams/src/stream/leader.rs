@@ -32,6 +32,8 @@ pub(super) struct LeaderSchedule {
     last_retry_ns: i64,
     /// When the scheduled messages that are not applied yet were proposed.
     firing_since_ns: Option<i64>,
+    /// The sum of the wall clock's steps since the last entry.
+    stepped_ns: i64,
     /// The waits for the oldest message, whose time decides the next expiry, and for the message of a schedule.
     pub(super) expiry_load: LoadPoll,
     pub(super) firing_load: LoadPoll,
@@ -60,6 +62,14 @@ impl LeaderSchedule {
     #[inline]
     pub(super) fn may_deliver(&self) -> bool {
         !self.transferring && !self.paused && !self.isolated && !self.has_record_backlog
+    }
+
+    pub(super) fn add_clock_step(&mut self, step_ns: i64) {
+        self.stepped_ns += step_ns;
+    }
+
+    pub(super) fn take_clock_steps(&mut self) -> i64 {
+        std::mem::take(&mut self.stepped_ns)
     }
 
     pub(super) fn retry_due_ns(&self) -> i64 {

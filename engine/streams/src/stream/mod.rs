@@ -11,7 +11,9 @@
 //! - Apply each committed entry exactly once, in index order.
 //! - After [`Stream::apply_within`], call [`Stream::continue_applying`] and hold back reads while [`Stream::is_busy`].
 //! - Also call it while [`Stream::is_reading`], and collect [`Stream::take_answers`].
-//! - Pass each entry to [`Stream::record_outcome`] before proposing it, and call [`Stream::begin_replay`] after opening.
+//! - Pass each entry to [`Stream::record_outcome`] and [`Stream::record_clock`] before proposing it.
+//! - Call [`Stream::begin_replay`] after opening.
+//! - Pass a monotonic time as `now_ns`, stamp entries with the wall clock, and relate the two with [`Stream::set_clock`].
 //! - Run a [`crate::repair::Repair`] while [`Stream::needs_repair`] holds, and not let a stalled or busy stream
 //!   start to lead.
 //! - Replace the stream as [`crate::repair::Action::Reopen`] describes.
@@ -25,6 +27,7 @@ mod apply;
 mod backlog;
 mod block_plans;
 mod checkpoint;
+mod clock;
 mod command_records;
 mod commands;
 mod consumer_commands;
@@ -49,7 +52,7 @@ mod waiting;
 
 pub use crate::api::{
     decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
-    StreamConfig, StreamSetup, TransformConfig, CLOCK_STEP_NS,
+    StreamConfig, StreamSetup, TransformConfig, WallClock, CLOCK_STEP_NS,
 };
 pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};

@@ -1,7 +1,7 @@
 //! The leader's part in publishing: the records that precede publishes, and those that fire schedules.
 
 use super::Stream;
-use crate::api::{Effects, CLOCK_STEP_NS};
+use crate::api::Effects;
 use crate::publish::{due_records, BatchLimits, OpenBatches};
 use crate::retention::Loading;
 use crate::store::BlockStorage;
@@ -39,20 +39,18 @@ impl<B: BlockStorage> Stream<B> {
         self.schedules_due_ns().filter(|&due_ns| due_ns <= now_ns)?;
         let is_retry = self.leader.is_firing();
         // A retry carries one message, which may fit a quota that the whole set exceeded.
-        let records = due_records(&mut self.contents, now_ns, if is_retry { 1 } else { FIRING_BYTES_MAX });
+        let time_ns = self.env.clock().to_ageing(now_ns);
+        let records = due_records(&mut self.contents, time_ns, if is_retry { 1 } else { FIRING_BYTES_MAX });
         self.leader.firing_load.record(records.is_ok(), now_ns);
         let records = records.ok()?;
         self.leader.begin_firing(now_ns);
         (!records.is_empty()).then_some(DueSchedules { records, is_retry })
     }
 
-    /// Runs after a leadership change, and after a step of the system clock.
+    /// Runs after a leadership change.
     pub(super) fn resume_publishing(&mut self, now_ns: i64, out: &mut Effects) {
         self.publisher.on_leader_change(&mut self.env.context(out));
-        // Schedules learn of a backward step from the next entry, which an idle stream would not write.
-        if now_ns < self.env.time_ns().saturating_sub(CLOCK_STEP_NS) && self.schedules_due_ns().is_some() {
-            self.leader.propose_time(now_ns, out);
-        }
+        self.announce_backward_step(now_ns, out);
     }
 
     pub(super) fn schedules_due_ns(&self) -> Option<i64> {
@@ -65,6 +63,6 @@ impl<B: BlockStorage> Stream<B> {
         {
             return None;
         }
-        Some(self.leader.firing_due_ns(self.contents.schedules().due_ns()?))
+        Some(self.leader.firing_due_ns(self.env.clock().ageing_due_ns(self.contents.schedules().due_ns()?)))
     }
 }

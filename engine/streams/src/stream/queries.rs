@@ -44,7 +44,8 @@ impl<B: BlockStorage> Stream<B> {
                 let views = names.iter().filter_map(|name| {
                     let consumer = consumers.by_name(name.as_bytes())?;
                     let mut view = consumer.view(&ctx);
-                    (view.blocking_keys, view.trend) = (consumer.blocking_keys(ctx.store), consumer.trend(now_ns));
+                    (view.blocking_keys, view.trend) =
+                        (consumer.blocking_keys(ctx.store), consumer.trend(now_ns, ctx.clock));
                     view.dead_letters = self.dead_letters.outbox().describe(Some(name));
                     Some(view)
                 });

@@ -226,7 +226,7 @@ impl ConsumerBackups {
         let after = self.complete.last().map_or(&self.after, |last| &last.name).clone();
         for consumer in stream.contents.consumers().iter_after(&after).take(self.limit - self.complete.len()) {
             stream.store().check_step(step)?;
-            let mut state = consumer.collect_state(&mut self.draft, stream.store(), step)?;
+            let mut state = consumer.collect_state(&mut self.draft, stream.store(), step, stream.env.clock())?;
             stream.store().add_work(MESSAGE_WORK);
             stream.dead_letters.outbox().extend_backup(&consumer.name, &mut state);
             let state = SavedPosition(Arc::new(consumer.with_passed_over(state)));

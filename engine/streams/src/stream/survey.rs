@@ -27,7 +27,8 @@ impl<B: BlockStorage> Stream<B> {
             let overtaken = std::mem::take(&mut self.contents.unclaimed_losses);
             found.losses.extend((overtaken > 0).then(|| ConsumerLosses { overtaken, ..ConsumerLosses::default() }));
             if is_leader {
-                (found.dead_letters, found.near_limits) = (self.dead_letters.outbox().stuck(), self.near_limits());
+                (found.dead_letters, found.near_limits) =
+                    (self.dead_letters.outbox().stuck(self.env.clock()), self.near_limits());
             }
             // The consumers of MQTT sessions wait while their device is offline.
             if !(self.env.take_role_change() || is_leader) || self.setup().name.starts_with("$MQTT_") {
@@ -43,7 +44,7 @@ impl<B: BlockStorage> Stream<B> {
             if is_leader && !config.is_staged() {
                 consumer.take_sample(config, ctx);
             }
-            if let trend @ Some(summary) = &consumer.trend(now_ns) {
+            if let trend @ Some(summary) = &consumer.trend(now_ns, ctx.clock) {
                 ctx.store.add_work(MESSAGE_WORK);
                 budget.visits = budget.visits.saturating_sub(8);
                 let age_ns = (summary.oldest_age_s * 1e9) as i64;

@@ -10,11 +10,11 @@ use crate::replication::status;
 const CONSUMER: &str = r#"{"create_consumer":{"name":"c","config":{"ack_policy":"explicit","ack_wait":100000000}}}"#;
 
 impl Cluster {
-    fn run_for(&mut self, milliseconds: u32) {
+    pub(super) fn run_for(&mut self, milliseconds: u32) {
         (0..milliseconds).for_each(|_| self.step());
     }
 
-    fn take_deliveries(&mut self) -> usize {
+    pub(super) fn take_deliveries(&mut self) -> usize {
         self.sent.drain(..).filter(|sent| sent.reply.starts_with("$JS.ACK.")).count()
     }
 

@@ -114,7 +114,7 @@ proptest! {
 /// Returns the serialized committed state of the consumers.
 fn committed_state(stream: &mut Stream<MemoryBlocks>) -> Vec<u8> {
     let mut pieces = Pieces::default();
-    stream.contents.consumers_mut().save(Format::V1, &mut pieces);
+    stream.contents.consumers_mut().save(Format::V1, Default::default(), &mut pieces);
     let out = pieces.join(0);
     assert!(Reader(&out).u32().is_some());
     out

@@ -2,6 +2,7 @@
 
 mod batches;
 mod bounded_steps;
+mod clocks;
 mod cold_reads;
 mod consumer_properties;
 mod consumers;

@@ -1,0 +1,94 @@
+//! The stream worker's time sources. All waits run on monotonic time. Only [`NodeClock`] follows the system clock.
+
+mod agreement;
+mod node;
+mod peers;
+
+#[cfg(test)]
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+#[cfg(test)]
+pub(crate) use agreement::{EARLIEST_NS, POSTPONEMENT_NS};
+pub(crate) use node::{NodeClock, Now};
+
+/// All copies of a clock report the same time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Clock {
+    System {
+        start: Instant,
+    },
+    /// Advances only when a test changes `wall_ns`.
+    #[cfg(test)]
+    Manual {
+        start_ns: u64,
+        wall_ns: &'static AtomicU64,
+        faults: &'static ClockFaults,
+    },
+}
+
+/// What a test has done to the clocks of one machine.
+#[cfg(test)]
+#[derive(Debug, Default)]
+pub(crate) struct ClockFaults {
+    pub(crate) stepped_ns: AtomicI64,
+    pub(crate) suspended_ns: AtomicI64,
+}
+
+impl Clock {
+    pub(crate) fn system() -> Self {
+        Self::System { start: Instant::now() }
+    }
+
+    /// Returns a clock whose monotonic time starts at zero now.
+    pub(crate) fn restarted(self) -> Self {
+        match self {
+            Self::System { .. } => Self::system(),
+            #[cfg(test)]
+            Self::Manual { wall_ns, faults, .. } => {
+                Self::Manual { start_ns: wall_ns.load(Ordering::Relaxed), wall_ns, faults }
+            }
+        }
+    }
+
+    /// Returns the monotonic time.
+    pub(crate) fn elapsed_ns(self) -> u64 {
+        match self {
+            Self::System { start } => start.elapsed().as_nanos() as u64,
+            #[cfg(test)]
+            Self::Manual { start_ns, wall_ns, .. } => wall_ns.load(Ordering::Relaxed) - start_ns,
+        }
+    }
+
+    /// Returns a number that differs between starts, for random number generators.
+    pub(crate) fn seed(self) -> u64 {
+        (self.system_ns() as u64).wrapping_add(self.boot_ns() as u64)
+    }
+
+    /// Returns the system clock's time since the Unix epoch.
+    fn system_ns(self) -> i64 {
+        match self {
+            Self::System { .. } => {
+                SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
+            }
+            #[cfg(test)]
+            Self::Manual { faults, .. } => self.boot_ns() + faults.stepped_ns.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns a monotonic time that also advances while the machine is suspended.
+    fn boot_ns(self) -> i64 {
+        match self {
+            Self::System { .. } => {
+                let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+                // SAFETY: the call writes one timespec.
+                unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut time) };
+                time.tv_sec * 1_000_000_000 + time.tv_nsec
+            }
+            #[cfg(test)]
+            Self::Manual { wall_ns, faults, .. } => {
+                wall_ns.load(Ordering::Relaxed) as i64 + faults.suspended_ns.load(Ordering::Relaxed)
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Learns the system clocks of the other nodes from a header on some of the Raft packets.
+//!
+//! The header has the sender's node ID, system time and boot time, and the receiver's last boot time plus the time that the
+//! sender has held it. That gives the round trip, so that a packet that has waited is not taken for a clock that is behind.
+//! Earlier releases ignore the header.
+
+use std::collections::BTreeMap;
+
+const HEADER_START: &str = "NATS/1.0\r\nNatsfleet-Clock: ";
+const HEADER_END: &str = "\r\n\r\n";
+const INTERVAL_NS: i64 = 500_000_000;
+const ROUND_TRIP_NS_MAX: i64 = 1_000_000_000;
+/// A reading counts for this long.
+const VALID_NS: i64 = 5_000_000_000;
+/// Further nodes are ignored.
+const PEERS_MAX: usize = 1024;
+
+/// All times are this node's boot time.
+#[derive(Debug, Default)]
+struct Peer {
+    /// The next packet from this time on has the header.
+    due_ns: i64,
+    /// The peer's boot time minus this node's.
+    boot_offset_ns: Option<i64>,
+    /// The peer's system time minus this node's boot time.
+    system_offset_ns: i64,
+    valid_until_ns: i64,
+}
+
+#[derive(Debug)]
+pub(super) struct PeerClocks {
+    local_node: u32,
+    by_node: BTreeMap<u32, Peer>,
+}
+
+impl PeerClocks {
+    pub(super) fn new(local_node: u32) -> Self {
+        Self { local_node, by_node: BTreeMap::new() }
+    }
+
+    /// Returns whether the next packet to `node` should have the header.
+    #[inline]
+    pub(super) fn is_due(&self, node: u32, boot_ns: i64) -> bool {
+        self.by_node.get(&node).is_none_or(|peer| peer.due_ns <= boot_ns)
+    }
+
+    pub(super) fn build_header(&mut self, node: u32, boot_ns: i64, system_ns: i64) -> String {
+        let peer = self.by_node.entry(node).or_default();
+        peer.due_ns = boot_ns + INTERVAL_NS;
+        let echo_ns = peer.boot_offset_ns.map_or(0, |offset_ns| boot_ns.saturating_add(offset_ns));
+        format!("{HEADER_START}{} {system_ns} {boot_ns} {echo_ns}{HEADER_END}", self.local_node)
+    }
+
+    /// Returns true if the header is from a node that had no valid reading.
+    pub(super) fn receive(&mut self, header: &[u8], boot_ns: i64) -> bool {
+        let Some((node, [system_ns, sent_ns, echo_ns])) = parse(header) else { return false };
+        if node == self.local_node || self.by_node.len() >= PEERS_MAX && !self.by_node.contains_key(&node) {
+            return false;
+        }
+        let peer = self.by_node.entry(node).or_default();
+        let is_new = peer.valid_until_ns <= boot_ns;
+        peer.boot_offset_ns = Some(sent_ns.saturating_sub(boot_ns));
+        // The rates of the two clocks differ a little, so a short round trip can appear to be negative.
+        let is_recent = echo_ns > 0 && boot_ns.abs_diff(echo_ns) <= ROUND_TRIP_NS_MAX as u64;
+        if is_recent {
+            (peer.system_offset_ns, peer.valid_until_ns) = (system_ns - boot_ns, boot_ns + VALID_NS);
+        }
+        if is_new || !is_recent {
+            peer.due_ns = boot_ns;
+        }
+        is_new
+    }
+
+    /// Returns the system time of each peer that was heard recently.
+    pub(super) fn readings(&self, boot_ns: i64) -> Vec<i64> {
+        let valid = self.by_node.values().filter(|peer| boot_ns < peer.valid_until_ns);
+        valid.map(|peer| peer.system_offset_ns.saturating_add(boot_ns)).collect()
+    }
+}
+
+fn parse(header: &[u8]) -> Option<(u32, [i64; 3])> {
+    let line = std::str::from_utf8(header).ok()?.strip_prefix(HEADER_START)?.lines().next()?;
+    let mut fields = line.split(' ');
+    let node = fields.next()?.parse().ok()?;
+    let mut time = || fields.next()?.parse().ok().filter(|time_ns| *time_ns >= 0);
+    Some((node, [time()?, time()?, time()?]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PeerClocks;
+
+    const SECOND: i64 = 1_000_000_000;
+
+    #[test]
+    fn only_a_short_round_trip_gives_a_reading() {
+        let (mut one, mut two) = (PeerClocks::new(1), PeerClocks::new(2));
+        two.receive(one.build_header(2, 10 * SECOND, 0).as_bytes(), 500 * SECOND);
+        assert!(two.readings(500 * SECOND).is_empty());
+        let answer = two.build_header(1, 503 * SECOND, 7000 * SECOND);
+        one.receive(answer.as_bytes(), 13 * SECOND);
+        assert_eq!(one.readings(14 * SECOND), [7001 * SECOND]);
+        // The receiver was paused for a minute.
+        one.receive(answer.as_bytes(), 73 * SECOND);
+        assert!(one.readings(73 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn malformed_headers_are_ignored() {
+        let mut clocks = PeerClocks::new(1);
+        for fields in ["", "2", "2 5 5", "2 -5 5 5", "x 5 5 5", "1 5 5 5", "2 99999999999999999999 5 5"] {
+            assert!(!clocks.receive(format!("NATS/1.0\r\nNatsfleet-Clock: {fields}\r\n\r\n").as_bytes(), 5));
+        }
+        assert!(clocks.readings(5).is_empty());
+    }
+}
