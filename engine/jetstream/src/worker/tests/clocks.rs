@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use natsfleet_core::role_link::stream_input::{Record, KIND_BITS};
+use natsfleet_driver::StreamExchange;
 use natsfleet_streams::api::NotificationKind;
 use natsfleet_streams::stream::InboundKind;
 
