@@ -202,7 +202,10 @@ fn waits_take_their_time_whatever_the_clock_does() {
         cluster.set_clock(1, ahead_ns);
         let mut run_for = |milliseconds| {
             cluster.run_for(milliseconds);
-            let statuses = cluster.sent.drain(..).map(|sent| sent.headers.get(9..12).unwrap_or("job").to_owned());
+            let statuses =
+                cluster.sent.drain(..).map(|sent| sent.headers.get(9..12).unwrap_or(&sent.payload).to_owned());
+            // An interest probe has neither a status nor a payload.
+            let statuses = statuses.filter(|status| !status.is_empty());
             (statuses.collect::<Vec<_>>().join(" "), cluster.count_notifications(NotificationKind::Inactive))
         };
         let seen = [600, 300, 200, 300, 200].map(&mut run_for);

@@ -311,10 +311,11 @@ fn messages_expire_by_max_age_and_ttl() {
     harness.publish_with("a.2", &["Nats-TTL: 2"], "x");
     harness.publish("a.3", "x");
     assert_eq!(harness.publish_with("a.3", &["Nats-TTL: 1ms"], "x"), error_ack(400, 10165, "invalid per-message TTL"));
-    assert_eq!(harness.stream.next_due_ns(), Some(3 * SECOND));
-    harness.advance(2 * SECOND);
+    // Each timestamp is a nanosecond after the previous one.
+    assert_eq!(harness.stream.next_due_ns(), Some(3 * SECOND + 1));
+    harness.advance(2 * SECOND + 1);
     assert_eq!(harness.seqs(), [1, 3]);
-    harness.advance(8 * SECOND);
+    harness.advance(8 * SECOND + 1);
     assert_eq!((harness.seqs(), harness.stream.next_due_ns()), (vec![1], None));
 }
 
