@@ -5,6 +5,7 @@ from datetime import datetime
 
 from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
+from tests.kit.console import problems
 from tests.kit.eventually import eventually
 from tests.kit.wall_clocks import WallClock
 
@@ -42,5 +43,7 @@ async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
                 clock.freeze(int(time.time()) + offset)
             else:
                 clock.set_offset(offset)
-            assert abs(await measure_offset("n1") - offset) < 60
+            assert abs(await measure_offset("n1")) < 60
             assert abs(await measure_offset("n2")) < 60
+    found = await eventually(lambda: problems(fleet["n1"], "ClockWrong"), within_s=RECOVERY_S)
+    assert [problem["server"] for problem in found] == ["n1"] and "the time of the cluster" in found[0]["cause"]
