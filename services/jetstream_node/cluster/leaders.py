@@ -31,7 +31,8 @@ class LeaderTracker:
         self.local_id = local_id
         self.elections_won = 0
         self._leaders: dict[int, tuple[int, int]] = {}
-        self._offline_since: dict[int, int] = {}
+        self._offline: dict[int, set[int]] = {}
+        """The unreachable nodes, each with the groups that have elected it since."""
         self._step_downs: dict[int, int] = {}
         """Their times, oldest first. An entry outlives the replica, because earlier requests may still be queued."""
         self._terms: dict[int, int] = {}
@@ -45,6 +46,7 @@ class LeaderTracker:
         previous = self._leaders.get(group, (0, 0))[0]
         if previous != leader or is_reelected:
             self._leaders[group] = leader, time.time_ns()
+            self._offline.get(leader, set()).add(group)
             self.elections_won += leader == self.local_id and term > 1
             if previous == self.local_id:
                 self._record_step_down(group)
@@ -68,21 +70,22 @@ class LeaderTracker:
 
     def mark_offline(self, node_id: int) -> None:
         """Treat the groups led by an unreachable node as leaderless until it returns or they elect another leader."""
-        self._offline_since[node_id] = time.time_ns()
+        self._offline[node_id] = set()
         self._on_change(META)
 
     def mark_online(self, node_id: int, *, restarted: bool) -> None:
         """Mark a node as reachable. If it `restarted`, it leads no group until it is elected again."""
-        offline_ns = self._offline_since.pop(node_id, 0)
-        for group, (leader, since_ns) in self._leaders.items() if offline_ns else ():
-            if restarted and leader == node_id and since_ns < offline_ns:
+        if (elected := self._offline.pop(node_id, None)) is None:
+            return
+        for group, (leader, _) in self._leaders.items():
+            if restarted and leader == node_id and group not in elected:
                 self._leaders[group] = 0, 0
             self._signals.notify(group)
 
     def leader_of(self, group: int) -> int:
         """Return the ID of the group's leader, or 0 if none is known or it is unreachable."""
         leader = self._leaders.get(group, (0, 0))[0]
-        return 0 if leader in self._offline_since else leader
+        return 0 if leader in self._offline else leader
 
     def term(self, group: int) -> int:
         """Return the Raft term as of the last role change."""

@@ -7,6 +7,7 @@ from collections import defaultdict
 from typing import Final, NamedTuple
 
 import msgspec
+import trio
 
 from services.jetstream_node.api.handlers.request import Binary, Request
 from services.jetstream_node.backup.consumer_reader import encode_export, read_saved_consumers
@@ -27,7 +28,7 @@ CHECKSUM_READS_MAX: Final = 16
 PIECE_OVERHEAD_BYTES: Final = 128
 HELD_MAX: Final = 16
 """The responses of one account that may be partly fetched. A further one displaces the oldest."""
-HELD_NS: Final = 60_000_000_000
+HELD_S: Final = 60.0
 
 
 class _Page(NamedTuple):
@@ -38,7 +39,7 @@ class _Page(NamedTuple):
 class _Held(NamedTuple):
     group: int
     page: _Page
-    until_ns: int
+    deadline: float
 
 
 class ExportHandler:
@@ -70,8 +71,8 @@ class ExportHandler:
             raise ApiError(ErrorCode.UNAVAILABLE, "the rest of the response is gone; request it again")
         end = params.offset + max(min(self._max_payload, params.max_payload) - PIECE_OVERHEAD_BYTES, 1)
         if end < len(page.data):
-            held[token] = _Held(stream.group, page, request.now_ns + HELD_NS)
-        while held and (len(held) > HELD_MAX or next(iter(held.values())).until_ns < request.now_ns):
+            held[token] = _Held(stream.group, page, trio.current_time() + HELD_S)
+        while held and (len(held) > HELD_MAX or next(iter(held.values())).deadline < trio.current_time()):
             del held[next(iter(held))]
         piece = Piece(token, len(page.data), page.next_seq, page.data[params.offset : end])
         return Binary(msgspec.msgpack.encode(piece))
