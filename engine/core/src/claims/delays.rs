@@ -11,25 +11,70 @@ const WAKE_NS: u64 = 1_000_000_000;
 const DRAIN_NS: u64 = 1_000_000_000;
 /// The shortest interval between two rounds of PINGs.
 const PROBE_INTERVAL_NS: u64 = 1_000_000_000;
-/// A term can begin this long before the PING that it causes.
-const PROBE_DELAY_NS: u64 = PROBE_INTERVAL_NS + 100_000_000;
+/// A server that has been silent and takes longer than this for its PONG has been cut off. A long round trip adds to it.
+const PONG_NS: u64 = 1_000_000_000;
+
+/// The last moment at which a router, or one of its connections, was known to be up to date.
+#[derive(Debug, Clone, Copy, Default)]
+struct Moment {
+    time_ns: u64,
+    /// The highest number of a group that had been claimed. Later streams have higher ones.
+    newest_group: u32,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Pause {
-    start_ns: u64,
+    start: Moment,
     end_ns: u64,
 }
 
-/// The input that is being processed may have been sent as early as `sent_ns`.
+/// The input that is being processed may have been sent as early as `sent`.
 #[derive(Debug, Clone, Copy)]
 struct LateInput {
     slot: u32,
-    sent_ns: u64,
+    sent: Moment,
+}
+
+/// What a connection's silence and its PONGs say about the age of its input.
+#[derive(Debug, Default)]
+pub(crate) struct LinkDelay {
+    last_input: Moment,
+    /// When the server was pinged because of a change of leader, or 0 if it has answered.
+    probed_ns: u64,
+    /// The input up to the PONG may be this old.
+    cut_off: Option<Moment>,
+}
+
+impl LinkDelay {
+    /// Returns true if the server is to get a PING, because it has answered the last such one.
+    pub fn begin_probe(&mut self, now_ns: u64) -> bool {
+        let is_answered = self.probed_ns == 0;
+        if is_answered {
+            self.probed_ns = now_ns;
+        }
+        is_answered
+    }
+
+    pub fn on_pong(&mut self) {
+        (self.probed_ns, self.cut_off) = (0, None);
+    }
+
+    /// A missing PONG alone proves nothing, because the PING may be behind a backlog while the input is recent.
+    #[inline]
+    fn on_input(&mut self, now: Moment, rtt_ns: u64) -> Option<Moment> {
+        let last = std::mem::replace(&mut self.last_input, now);
+        let is_overdue = self.probed_ns != 0 && now.time_ns > self.probed_ns + PONG_NS + 2 * rtt_ns;
+        if is_overdue && last.time_ns != 0 && now.time_ns > last.time_ns + WAIT_NS {
+            self.cut_off.get_or_insert(last);
+        }
+        self.cut_off
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Delays {
     last_run_ns: u64,
+    newest_group: u32,
     pause: Option<Pause>,
     late: Option<LateInput>,
     /// A term has begun or ended since the last round of PINGs.
@@ -42,17 +87,33 @@ impl Delays {
     #[inline]
     pub fn on_running(&mut self, has_claims: bool, now_ns: u64) {
         if has_claims && now_ns > self.last_run_ns + WAIT_NS {
-            self.pause = Some(Pause { start_ns: self.last_run_ns, end_ns: now_ns });
+            self.pause = Some(Pause {
+                start: Moment { time_ns: self.last_run_ns, newest_group: self.newest_group },
+                end_ns: now_ns,
+            });
         }
         self.last_run_ns = now_ns;
     }
 
-    /// Records whose input is processed next. `probed_ns` is the time of its unanswered PING, or 0.
+    /// Records whose input is processed next.
     #[inline]
-    pub fn on_input(&mut self, slot: u32, probed_ns: u64, now_ns: u64) {
-        let paused_ns = self.pause.filter(|pause| now_ns < pause.end_ns + DRAIN_NS).map(|pause| pause.start_ns);
-        let cut_off_ns = (probed_ns != 0 && now_ns > probed_ns + WAIT_NS).then_some(probed_ns);
-        self.late = paused_ns.into_iter().chain(cut_off_ns).min().map(|sent_ns| LateInput { slot, sent_ns });
+    pub fn on_input(&mut self, slot: u32, link: &mut LinkDelay, rtt_ns: u64, now_ns: u64) {
+        let paused = self.pause.filter(|pause| now_ns < pause.end_ns + DRAIN_NS).map(|pause| pause.start);
+        let cut_off = link.on_input(Moment { time_ns: now_ns, newest_group: self.newest_group }, rtt_ns);
+        self.late =
+            paused.into_iter().chain(cut_off).min_by_key(|sent| sent.time_ns).map(|sent| LateInput { slot, sent });
+    }
+
+    /// Returns the newest group that a connection's late input can have been meant for, if there are newer ones now.
+    pub fn newest_group_for(&self, slot: u32) -> Option<u32> {
+        self.late
+            .filter(|late| late.slot == slot)
+            .map(|late| late.sent.newest_group)
+            .filter(|&group| group < self.newest_group)
+    }
+
+    pub fn on_claim(&mut self, group_number: u32) {
+        self.newest_group = self.newest_group.max(group_number);
     }
 
     #[inline]
@@ -62,7 +123,7 @@ impl Delays {
 
     /// Returns whether a connection's input is late, and may have been sent before a term that began at this time.
     pub fn may_precede(&self, slot: u32, term_start_ns: u64) -> bool {
-        self.late.is_some_and(|late| late.slot == slot && late.sent_ns <= term_start_ns.saturating_add(PROBE_DELAY_NS))
+        self.late.is_some_and(|late| late.slot == slot && late.sent.time_ns <= term_start_ns)
     }
 
     pub fn on_term_change(&mut self) {

@@ -11,12 +11,14 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use self::delays::Delays;
+pub(crate) use self::delays::LinkDelay;
 pub(crate) use self::flushes::{FlushRequest, Flushes};
 pub(crate) use self::waiting::{Admitted, Ready, WaitingMessage};
 use self::waiting::{Leaders, Senders, WaitQueue};
 use crate::collections::hash::Rng;
 use crate::protocol::claim::{Claim, GroupKey, Mark, Receipt};
 use crate::protocol::ConnKind;
+use crate::subjects::subject::matches;
 
 /// How long a suspended group keeps its interest without a leader.
 const SUSPENSION_NS: u64 = 10_000_000_000;
@@ -43,6 +45,12 @@ pub(crate) struct Suspension {
     awaits_api_claim: bool,
     /// The first of the next claims has arrived.
     has_successor: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Filter {
+    account: u32,
+    subject: Box<[u8]>,
 }
 
 #[derive(Debug)]
@@ -159,6 +167,9 @@ pub(crate) struct Claims {
     /// The groups that have a timeout.
     unsettled: BTreeSet<GroupKey>,
     senders: Senders,
+    /// The filters of suspended claims, while messages wait for the group or for its receipts. The next leader's claims
+    /// arrive one by one, and it makes none if it is the only replica.
+    former_filters: BTreeMap<GroupKey, BTreeSet<Filter>>,
     delays: Delays,
     poll_ns: u64,
 }
@@ -265,7 +276,8 @@ impl Claims {
     }
 
     /// Records a subscription that keeps the interest of a suspended group.
-    pub(crate) fn add_placeholder(&mut self, key: GroupKey, account: u32, sub: u32) {
+    pub(crate) fn add_placeholder(&mut self, key: GroupKey, account: u32, filter: &[u8], sub: u32) {
+        self.former_filters.entry(key).or_default().insert(Filter { account, subject: filter.into() });
         if let Some(suspension) = self.groups.get_mut(&key).and_then(|group| group.suspension.as_mut()) {
             suspension.placeholders.entry(account).or_default().push(sub);
         }
@@ -344,11 +356,30 @@ impl Claims {
         self.senders.has_change(cid, key)
     }
 
-    /// Call before each connection's input. `probed_ns` is the time of its unanswered PING, or 0.
+    /// Call before each connection's input.
     #[inline]
-    pub(crate) fn on_input(&mut self, slot: u32, probed_ns: u64, now_ns: u64) {
+    pub(crate) fn on_input(&mut self, slot: u32, link: &mut LinkDelay, rtt_ns: u64, now_ns: u64) {
         self.delays.on_running(!self.groups.is_empty(), now_ns);
-        self.delays.on_input(slot, probed_ns, now_ns);
+        self.delays.on_input(slot, link, rtt_ns, now_ns);
+    }
+
+    /// Notes a claim of this router's meta group, whose streams are numbered in the order of their creation.
+    pub(crate) fn on_own_claim(&mut self, key: GroupKey) {
+        self.delays.on_claim(key.number())
+    }
+
+    /// Returns the newest group that a connection's late input can have been meant for, if there are newer ones now.
+    pub(crate) fn newest_group_for(&self, slot: u32) -> Option<u32> {
+        self.delays.newest_group_for(slot)
+    }
+
+    /// Returns the groups for which a connection has an earlier change, and which claimed a subject before they were suspended.
+    pub(crate) fn former_claimants(&self, cid: u64, account: u32, subject: &[u8]) -> Vec<GroupKey> {
+        let has_claimed = |key: &GroupKey| {
+            let mut filters = self.former_filters.get(key).into_iter().flatten();
+            filters.any(|filter| filter.account == account && matches(&filter.subject, subject))
+        };
+        self.senders.groups_of(cid).filter(|&key| self.has_change(cid, key)).filter(has_claimed).collect()
     }
 
     /// Call at each tick. Returns true if the other servers are to get a PING.
@@ -392,7 +423,8 @@ impl Claims {
 
     /// Returns when `expire` must run.
     pub(crate) fn poll_due_ns(&self) -> Option<u64> {
-        (!self.unsettled.is_empty() || !self.senders.is_empty()).then_some(self.poll_ns)
+        (!self.unsettled.is_empty() || !self.senders.is_empty() || !self.former_filters.is_empty())
+            .then_some(self.poll_ns)
     }
 
     /// Ends the suspensions, and takes the messages, that have waited too long.
@@ -416,6 +448,8 @@ impl Claims {
             settled.extend(group.is_settled().then_some(*key));
         }
         settled.into_iter().for_each(|key| self.tidy(key));
+        let unconfirmed = self.senders.unconfirmed_groups();
+        self.former_filters.retain(|key, _| self.unsettled.contains(key) || unconfirmed.contains(key));
         expired
     }
 }

@@ -139,17 +139,21 @@ impl Senders {
         self.bytes > 0
     }
 
-    /// Returns what a connection has outstanding for each group.
-    fn of(&self, cid: u64) -> impl Iterator<Item = &Outstanding> {
+    /// Returns the groups for which a connection has something outstanding.
+    pub fn groups_of(&self, cid: u64) -> impl Iterator<Item = GroupKey> + '_ {
         let groups = Sender { cid, group: GroupKey(0) }..=Sender { cid, group: GroupKey(u64::MAX) };
-        self.outstanding.range(groups).map(|(_, outstanding)| outstanding)
+        self.outstanding.range(groups).map(|(sender, _)| sender.group)
+    }
+
+    pub fn unconfirmed_groups(&self) -> BTreeSet<GroupKey> {
+        self.unconfirmed.values().map(|each| each.sender.group).collect()
     }
 
     /// Returns whether a connection has a waiting message or an unconfirmed change for the group, or for any group.
     pub fn has_outstanding(&self, cid: u64, group: Option<GroupKey>) -> bool {
         match group {
             Some(group) => self.outstanding.contains_key(&Sender { cid, group }),
-            None => self.of(cid).next().is_some(),
+            None => self.groups_of(cid).next().is_some(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::claims::LinkDelay;
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
@@ -83,8 +84,7 @@ pub struct Conn {
     pub(crate) first_ping_seen: bool,
     pub(crate) pings_out: u32,
     pub(crate) ping_sent_ns: u64,
-    /// When this server was pinged because of a change of leader, or 0 if it has answered.
-    pub(crate) probed_ns: u64,
+    pub(crate) delay: LinkDelay,
     pub(crate) rtt_ns: u64,
     pub(super) rtt_at_ns: u64,
     pub(crate) opened_ns: u64,

@@ -209,13 +209,13 @@ impl Connections {
             conn.rtt_at_ns = now_ns;
             conn.ping_sent_ns = 0;
         }
-        (conn.pings_out, conn.probed_ns) = (0, 0);
+        conn.pings_out = 0;
+        conn.delay.on_pong();
     }
 
     /// Pings a server, unless it has yet to answer the last such PING. This one does not count towards `ping_max`.
     pub(crate) fn probe(&mut self, slot: u32, now_ns: u64) {
-        if let Some(conn) = self.slots.get_mut(slot).filter(|conn| conn.probed_ns == 0 && conn.is_authenticated()) {
-            conn.probed_ns = now_ns;
+        if self.slots.get_mut(slot).is_some_and(|conn| conn.is_authenticated() && conn.delay.begin_probe(now_ns)) {
             self.send(slot, b"PING\r\n");
         }
     }

@@ -23,9 +23,10 @@ impl Engine {
     /// Output may borrow large payloads from `buffer`, so the caller must flush with the same buffer. A
     /// connection that `awaits_turn` afterwards has stopped before a publish.
     pub fn feed(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
-        let conn = self.conns.get(slot);
-        self.claims.on_input(slot, conn.map_or(0, |conn| conn.probed_ns), now_ns);
-        match conn {
+        if let Some(conn) = self.conns.get_mut(slot) {
+            self.claims.on_input(slot, conn, now_ns);
+        }
+        match self.conns.get(slot) {
             Some(conn) if conn.kind.is_server() => return self.feed_server(slot, buffer, base, now_ns),
             Some(conn) if conn.mqtt.is_some() => return self.feed_mqtt(slot, buffer, base, now_ns),
             _ => {}

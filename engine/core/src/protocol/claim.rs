@@ -89,6 +89,8 @@ pub(crate) enum Mark {
     },
     /// This copy of an API request is only for subscribers.
     Asked,
+    /// This publish is late, and not for the streams whose groups have a higher number.
+    UpTo(u32),
 }
 
 impl Mark {
@@ -116,7 +118,7 @@ impl Mark {
     fn parse(name: &[u8]) -> Option<Self> {
         let mut tokens = tokens(name)?;
         let kind = tokens.next()?;
-        let mut number = || tokens.next()?.parse().ok();
+        let mut number = || tokens.next()?.parse::<u64>().ok();
         Some(match kind {
             "FOR" => Self::For(GroupKey(number()?)),
             "NOT" => Self::Not(GroupKey(number()?)),
@@ -126,6 +128,7 @@ impl Mark {
                 receipt: number().and_then(Receipt::from_id),
             },
             "ASKED" => Self::Asked,
+            "UPTO" => Self::UpTo(number()?.try_into().ok()?),
             _ => return None,
         })
     }
@@ -134,7 +137,7 @@ impl Mark {
     pub(crate) fn addressee(self) -> Option<GroupKey> {
         match self {
             Self::For(group) | Self::Ask { group, .. } => Some(group),
-            Self::Not(_) | Self::Asked => None,
+            Self::Not(_) | Self::Asked | Self::UpTo(_) => None,
         }
     }
 }
@@ -148,6 +151,7 @@ impl fmt::Display for Mark {
                 write!(out, "{PREFIX}ASK.{}.{term}.{}", group.0, receipt.map_or(0, Receipt::id))
             }
             Self::Asked => write!(out, "{PREFIX}ASKED"),
+            Self::UpTo(number) => write!(out, "{PREFIX}UPTO.{number}"),
         }
     }
 }
@@ -182,7 +186,7 @@ mod tests {
     fn marks_are_found_among_queue_groups() {
         let group = GroupKey(7 << 32 | 9);
         let waited = Mark::Ask { group, term: 3, receipt: Some(Receipt::new(u64::MAX)) };
-        let marks = [Mark::For(group), Mark::Not(group), Mark::ask(group), waited, Mark::Asked];
+        let marks = [Mark::For(group), Mark::Not(group), Mark::ask(group), waited, Mark::Asked, Mark::UpTo(9)];
         let list = format!("workers {} $NF.CLAIM.FOR.x", marks.map(|mark| mark.to_string()).join(" "));
         assert!(may_have_marks(Some(list.as_bytes())) && !may_have_marks(Some(b"a_long_queue_name")));
         assert_eq!(Mark::all_in(list.as_bytes()).collect::<Vec<_>>(), marks);

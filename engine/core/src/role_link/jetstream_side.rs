@@ -28,6 +28,9 @@ pub const CONTROL_PLANE_WATCH: u64 = 1 << 63;
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 static TOO_MANY_REQUESTS_BODY: LazyLock<String> =
     LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::TooManyRequests.to_json()));
+/// Clients repeat a publish that has no responders, and would thereby store it after later ones.
+pub(crate) static UNAVAILABLE_BODY: LazyLock<String> =
+    LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::Unavailable.to_json()));
 static LONG_SUBJECT_BODY: LazyLock<String> = LazyLock::new(|| {
     let error = ErrorCode::MessageTooLarge.to_json().replace("message size", "subject size");
     format!(r#"{{"error":{error},"stream":"","seq":0}}"#)
@@ -75,6 +78,11 @@ impl RouterLink {
     #[inline]
     pub(crate) fn enqueue(&mut self, account: u32, record: &Record<'_>) {
         self.intake.enqueue(account, record);
+    }
+
+    /// Rejects a publish that is older than its stream.
+    pub(crate) fn reject_late(&mut self, account: u32, reply: &[u8]) {
+        self.intake.reject_late(account, reply);
     }
 
     /// Queues or rejects an API request.
@@ -378,6 +386,9 @@ impl RouterLink {
                 }
                 RejectionCause::LongSubject => {
                     ("a message with a subject of over 65,535 bytes", &b""[..], &*LONG_SUBJECT_BODY)
+                }
+                RejectionCause::Late => {
+                    ("a message that was delayed until after its stream was created", &b""[..], &*UNAVAILABLE_BODY)
                 }
             };
             let is_full = matches!(cause, RejectionCause::Full);

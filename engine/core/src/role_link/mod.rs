@@ -16,7 +16,7 @@ pub mod trace;
 pub(crate) mod watches;
 
 pub(crate) use jetstream_side::publish_group;
-pub(crate) use jetstream_side::RouterLink;
 pub use jetstream_side::CONTROL_PLANE_WATCH;
+pub(crate) use jetstream_side::{RouterLink, UNAVAILABLE_BODY};
 pub(crate) use router_side::{overflow_bytes, JetStreamLink, LINK_BACKLOG_BYTES};
 pub use router_side::{Throttled, THROTTLED_READ_BYTES};

@@ -156,6 +156,8 @@ pub(crate) enum RejectionCause {
     Full,
     /// The subject or the reply subject exceeds 65,535 bytes, which a raised `max_control_line` allows.
     LongSubject,
+    /// It was delayed on its way, and its stream has been created since.
+    Late,
 }
 
 /// Stream input that the I/O driver has not collected yet.
@@ -193,6 +195,10 @@ impl Intake {
         } else {
             self.rejected.push(Rejected { account, reply: record.reply.into(), cause: RejectionCause::LongSubject });
         }
+    }
+
+    pub(crate) fn reject_late(&mut self, account: u32, reply: &[u8]) {
+        self.rejected.push(Rejected { account, reply: reply.into(), cause: RejectionCause::Late });
     }
 
     pub(crate) fn is_empty(&self) -> bool {

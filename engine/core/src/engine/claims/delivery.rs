@@ -4,14 +4,11 @@
 //! one that keeps them from the leader, so the message arrives once although the routers learn of a leader at different
 //! times.
 
-use std::sync::LazyLock;
-
 use crate::claims::{Admitted, Holder, Leader, Ready, WaitingMessage};
 use crate::engine::new_streams::CREATE_PREFIX;
 use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
 use crate::protocol::claim::{Claim, GroupKey, Mark, API_CLAIM_SUBJECT};
-use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::requester_header::{with_requester, without_requester, SYSTEM_COPY};
 use crate::protocol::trace_headers::with_trace_disabled;
 use crate::protocol::{ConnKind, Message, NO_RESPONDERS};
@@ -19,6 +16,7 @@ use crate::role_link::api_gate::unavailable_response;
 use crate::role_link::api_interest::{ApiInterest, LOCAL_API_PREFIX};
 use crate::role_link::api_subject::{ApiSubject, ApiTarget};
 use crate::role_link::supercluster::{is_stream_request, shares_meta_group};
+use crate::role_link::UNAVAILABLE_BODY;
 use crate::routing::{add_peer, CopyMarks, Dispatcher};
 use crate::subjects::permissions::ReadScope;
 use crate::subjects::reserved::{
@@ -27,9 +25,6 @@ use crate::subjects::reserved::{
 use crate::subjects::sublist::MatchResult;
 
 const LEADERSHIP_CHANGE: &[u8] = b"NATS/1.0 409 Leadership Change\r\n\r\n";
-/// Clients repeat a publish that has no responders, and would thereby store it after later ones.
-static PUBLISH_ERROR: LazyLock<String> =
-    LazyLock::new(|| format!(r#"{{"error":{},"stream":"","seq":0}}"#, ErrorCode::Unavailable.to_json()));
 
 /// Why a message has not reached a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +42,15 @@ pub(super) struct Refusal {
     message: WaitingMessage,
     cause: Cause,
     now_ns: u64,
+}
+
+/// Returns whether a message is a request that can change a stream. No client waits for a publish without a reply subject,
+/// or repeats it, so such a message is never too late.
+fn is_change(message: &Message<'_>) -> bool {
+    match is_api(message.subject) {
+        true => is_audited(message.subject) && ApiSubject::parse(message.subject).is_some_and(|api| api.is_change),
+        false => !may_be_stream_output(message.reply) && !is_consumer_feedback(message.subject),
+    }
 }
 
 /// Returns the subject on which a stream's leader claims the API requests about it.
@@ -73,6 +77,8 @@ impl Engine {
             });
             marks.push(if let Mark::For(group) = mark { Mark::Not(group) } else { Mark::Asked });
         }
+        // A stream with one replica does not claim its subjects, so only its own node can tell that it is too new.
+        marks.extend(self.claims.table.newest_group_for(message.from).filter(|_| is_change(message)).map(Mark::UpTo));
         let is_answered = marks.contains(&Mark::Asked) || (requester == Some(SYSTEM_COPY) && self.has_meta_claim());
         let skips_nodes = is_answered && self.is_unwatched(message.account, message.subject);
         self.claims.marks = Some(CopyMarks::new(&marks, skips_nodes));
@@ -134,7 +140,9 @@ impl Engine {
     /// Returns the leaders whose streams take a message, but must not get it now or at all.
     fn claimants_out_of_turn(&self, message: &Message<'_>) -> Vec<Holder> {
         let account = self.accounts.get(message.account).filter(|_| self.claims.may_be_out_of_turn(message));
-        let (Some(account), mut holders) = (account, Vec::new()) else { return Vec::new() };
+        let Some(account) = account else { return Vec::new() };
+        let former = self.claims.table.former_claimants(message.from_cid, message.account, message.subject);
+        let mut holders: Vec<Holder> = former.into_iter().filter_map(|group| self.claims.table.latest(group)).collect();
         self.subs.for_each_match(account, message.subject, |_, sub| {
             let claim = sub.queue.as_deref().filter(|_| !sub.subject.starts_with(API_CLAIM_SUBJECT));
             let group = claim.and_then(Claim::parse).map(|claim| claim.group).filter(|&group| {
@@ -147,14 +155,8 @@ impl Engine {
     }
 
     /// Returns whether a message changes a stream, and its client may have given up on it before the present term began.
-    ///
-    /// No client waits for a publish without a reply subject, or repeats it, so such a message is never too late.
     fn is_too_late(&self, message: &Message<'_>, group: GroupKey) -> bool {
-        let is_change = || match is_api(message.subject) {
-            true => is_audited(message.subject) && ApiSubject::parse(message.subject).is_some_and(|api| api.is_change),
-            false => !may_be_stream_output(message.reply) && !is_consumer_feedback(message.subject),
-        };
-        self.claims.table.is_for_earlier_term(message.from, group) && is_change()
+        self.claims.table.is_for_earlier_term(message.from, group) && is_change(message)
     }
 
     /// Returns the leader that answers a request. Without one, every jetstream_node gets it.
@@ -414,7 +416,7 @@ impl Engine {
                 _ if is_request => (&b""[..], unavailable_response(&message.subject)),
                 Cause::NoReceiver => (NO_RESPONDERS, String::new()),
                 _ if is_api(&message.subject) => (LEADERSHIP_CHANGE, String::new()),
-                _ => (&b""[..], PUBLISH_ERROR.clone()),
+                _ => (&b""[..], UNAVAILABLE_BODY.clone()),
             };
             let response = [status, body.as_bytes()].concat();
             self.publish_internal(message.account, &message.reply, b"", status.len(), &response, now_ns);

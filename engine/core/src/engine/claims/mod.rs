@@ -6,7 +6,7 @@ mod output;
 use std::collections::BTreeMap;
 
 use crate::claims::{Claims, FlushRequest, Flushes, Holder, Released};
-use crate::connections::{Admission, Sub};
+use crate::connections::{Admission, Conn, Sub};
 use crate::engine::gateways::LAST_FLUSH_ID;
 use crate::engine::Engine;
 use crate::protocol::claim::{Claim, GroupKey, Receipt, API_CLAIM_SUBJECT};
@@ -48,8 +48,8 @@ impl ClaimState {
 
     /// Call before each connection's input.
     #[inline]
-    pub fn on_input(&mut self, slot: u32, probed_ns: u64, now_ns: u64) {
-        self.table.on_input(slot, probed_ns, now_ns)
+    pub fn on_input(&mut self, slot: u32, conn: &mut Conn, now_ns: u64) {
+        self.table.on_input(slot, &mut conn.delay, conn.rtt_ns, now_ns)
     }
 
     pub fn next_due_ns(&self) -> Option<u64> {
@@ -68,6 +68,9 @@ impl Engine {
         let api_subject = Some(&*sub.subject).filter(|subject| subject.starts_with(API_CLAIM_SUBJECT));
         let now_ns = self.conns.get(holder.slot).map_or(0, |conn| conn.last_in_ns);
         let released = self.claims.table.add(sub_id, holder, &accounts, api_subject, now_ns);
+        if self.follows_claims_of(&holder) {
+            self.claims.table.on_own_claim(holder.claim.group);
+        }
         self.apply_released(released, now_ns);
     }
 
@@ -225,7 +228,7 @@ impl Engine {
         let group = former.claim.group;
         let sid = [&group.0.to_le_bytes()[..], &account.to_le_bytes(), filter].concat();
         if let Some(sub) = self.insert_remote_sub(owner, None, (account, filter, None), 1, sid) {
-            self.claims.table.add_placeholder(group, account, sub);
+            self.claims.table.add_placeholder(group, account, filter, sub);
         }
     }
 

@@ -6,6 +6,7 @@ use crate::protocol::trace_headers::set_header;
 use crate::protocol::Message;
 use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::api_subject::ApiSubject;
+use crate::role_link::publish_group;
 use crate::role_link::stream_input::{DIRECT_GET, KIND_BITS};
 use crate::role_link::supercluster::DIRECT_GET_QUEUE;
 use crate::routing::dispatcher::{Dispatcher, FanOut};
@@ -61,5 +62,12 @@ pub(super) fn admits(queues: &[u8], tag: u64) -> bool {
         Mark::Not(group) => number != Some(group.number()),
         Mark::Ask { .. } => tag == REQUEST_TAG,
         Mark::Asked => tag != REQUEST_TAG,
+        Mark::UpTo(_) => true,
     })
+}
+
+/// In a jetstream_node: whether a publish was sent before the stream with this tag was created.
+pub(super) fn precedes_stream(queues: &[u8], tag: u64) -> bool {
+    publish_group(tag)
+        .is_some_and(|group| Mark::all_in(queues).any(|mark| matches!(mark, Mark::UpTo(newest) if newest < group)))
 }

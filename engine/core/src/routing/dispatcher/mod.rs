@@ -361,6 +361,9 @@ impl<'a> Dispatcher<'a> {
         let (account, kind) = (sub.account, self.conns.get(target.conn).map_or(ConnKind::Internal, |conn| conn.kind));
         let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
         if let Some(stream_tag) = u32::try_from(tag).ok().filter(|_| kind == ConnKind::Streams) {
+            if !marks.is_empty() && marks::precedes_stream(marks, tag) {
+                return self.router.reject_late(account, reply);
+            }
             // Streams do not store the `Nats-Request-Info` header added by a service import.
             let stripped = headers_for_stream(reply, headers);
             let headers = stripped.as_deref().unwrap_or(headers);

@@ -208,3 +208,54 @@ fn gateway_is_flushed_for_the_last_time_after_its_waiting_messages() {
     assert_eq!(payloads(&net.read(net.links[2])), ["#waiting"]);
     assert!(net.read(end).contains(&confirmation));
 }
+
+#[test]
+fn held_messages_are_not_overtaken_if_the_next_leader_claims_no_subjects() {
+    let mut net = Network::with_api();
+    net.step_down(0);
+    net.ask(1, "PURGE", "#1");
+    net.publish(1, "#2");
+    net.send(net.links[2], &format!("RS+ A orders\r\nRS+ A $NF.LEADS.S $NF.CLAIM.{GROUP}.9.2.U.C 1\r\n"));
+    net.pass(SECOND);
+    net.publish(1, "#3");
+    assert_eq!(net.serve(2), ["#1"]);
+    assert_eq!(net.serve(2), ["#2", "#3"]);
+}
+
+#[test]
+fn leafnode_that_was_cut_off_long_before_a_new_term_is_late() {
+    let mut net = Network::with_api();
+    net.cut_off = Some(LEAFNODE);
+    net.ask(LEAFNODE, "PURGE", "#purge");
+    net.pass(9 * SECOND);
+    net.step_down(0);
+    net.lead_stream(2);
+    net.pass(3 * SECOND);
+    net.cut_off = None;
+    assert_eq!((net.serve(2), net.errors(LEAFNODE)), (vec![], 1));
+}
+
+#[test]
+fn leafnode_that_only_receives_slowly_is_not_late() {
+    let mut net = Network::with_api();
+    net.wires.iter_mut().filter(|wire| wire.to.is_some_and(|to| to.0 == LEAFNODE)).for_each(|wire| wire.to = None);
+    net.step_down(0);
+    net.lead_stream(2);
+    for _ in 0..9 {
+        net.pass(SECOND);
+        net.publish(LEAFNODE, "#recent");
+        assert_eq!(net.serve(2), ["#recent"]);
+    }
+}
+
+#[test]
+fn late_publish_is_marked_with_the_newest_stream_of_its_time() {
+    let mut net = Network::with_api();
+    net.cut_off = Some(LEAFNODE);
+    net.publish(LEAFNODE, "#late");
+    net.send(net.links[2], &format!("RS+ A orders\r\nRS+ A $NF.LEADS.NEW $NF.CLAIM.{}.1.2.U.C 1\r\n", GROUP + 1));
+    net.pass(6 * SECOND);
+    net.cut_off = None;
+    net.settle();
+    assert!(net.read(net.links[2]).contains(&format!("$NF.CLAIM.UPTO.{GROUP} ")));
+}
