@@ -41,6 +41,7 @@ from services.shared.engine.operations import (
     META,
     BatchLimits,
     EndSyncIntervals,
+    IsClockChecked,
     SetBatchLimits,
     SetCatchUpLimit,
     SetGuarantees,
@@ -51,11 +52,14 @@ from services.shared.process.ticks import wait_for_tick
 from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
+from services.shared.wire.stored_formats import CLOCKS_FORMAT
 
 TRANSFER_TIMEOUT_S: Final = 2.0
 """Time allowed for leadership transfers on shutdown."""
 DRAIN_TIMEOUT_S: Final = 0.2
 """Time allowed after those transfers for in-flight requests to finish."""
+CLOCK_CHECK_TIMEOUT_S: Final = 3.0
+CLOCK_POLL_S: Final = 0.02
 REMOVAL_TIMEOUT_S: Final = 10.0
 """Time that startup waits for the streams that are not this node's to be removed or quarantined."""
 
@@ -197,6 +201,19 @@ class JetStreamNode:
         self._api.router.on_caught_up()
         if self._core.settings.standalone:
             await self._delete_memory_streams()
+        else:
+            await self._wait_clock_checked()
+
+    async def _wait_clock_checked(self) -> None:
+        """Let the peers correct a wrong clock before it stamps or ages any message."""
+        core = self._core
+        with trio.move_on_after(CLOCK_CHECK_TIMEOUT_S):
+            while True:
+                older = {node.node_id for node in core.nodes.online_nodes() if node.store_format_max < CLOCKS_FORMAT}
+                peers = set(core.meta.machine.nodes) - older - {core.leaders.local_id}
+                if await core.store.operate(IsClockChecked(len(peers))):
+                    return
+                await trio.sleep(CLOCK_POLL_S)
 
     async def _delete_memory_streams(self) -> None:
         """Delete memory streams, which do not survive a restart of a standalone node."""

@@ -572,6 +572,12 @@ class ClockProblem(Operation[str], frozen=True):
     """Gets what is wrong with the node's system clock, or an empty string."""
 
 
+class IsClockChecked(Operation[bool], frozen=True):
+    """Gets whether a majority has confirmed a time, or the node has heard the clocks of this many other nodes."""
+
+    peers: int
+
+
 class DiskWaits(Operation[DiskWaitTotals], frozen=True):
     """Gets how long background reads and writes have waited for a thread."""
 

@@ -126,6 +126,10 @@ impl Agreement {
         is_later
     }
 
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.basis == Basis::Majority
+    }
+
     pub(super) fn decide(&mut self, evidence: &Evidence) -> Decision {
         let Evidence { uptime_ns, system_ns, can_postpone, .. } = *evidence;
         let members = evidence.members.max(evidence.peers.len() + 1);

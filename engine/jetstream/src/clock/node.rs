@@ -124,6 +124,11 @@ impl NodeClock {
         self.concern.map(Concern::describe).unwrap_or_default()
     }
 
+    /// Returns whether a majority has confirmed a time, or this many peers have been heard.
+    pub(crate) fn is_checked(&self, peers: usize) -> bool {
+        self.agreement.is_confirmed() || self.peers.readings(self.boot_ns()).len() >= peers
+    }
+
     /// Notes the time of the last entry of a stream that is about to lead. Returns true if a decision is due.
     pub(crate) fn observe_stored(&mut self, time_ns: i64) -> bool {
         self.agreement.observe_stored(time_ns, self.uptime_ns())

@@ -203,6 +203,10 @@ pub enum Operation {
     NearQuotas {},
     /// Gets what is wrong with the node's system clock, or an empty string.
     ClockProblem {},
+    /// Gets whether a majority has confirmed a time, or the node has heard the clocks of this many other nodes.
+    IsClockChecked {
+        peers: u32,
+    },
     /// Gets how long background reads and writes have waited for a thread.
     DiskWaits {},
     /// Gets the bytes in this node's replicas, by each account that has any.
@@ -233,6 +237,7 @@ pub enum OperationReply {
     Survey(SurveyStep),
     NearQuotas(Vec<QuotaUse>),
     ClockProblem(String),
+    IsClockChecked(bool),
     DiskWaits(DiskWaitTotals),
     LocalUsage(BTreeMap<u32, StoredBytes>),
     StreamSizes(BTreeMap<u32, u64>),

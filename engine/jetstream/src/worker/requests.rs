@@ -231,6 +231,9 @@ impl StreamWorker {
             }
             Operation::NearQuotas {} => return reply(OperationReply::NearQuotas(self.replicas.near_quotas())),
             Operation::ClockProblem {} => return reply(OperationReply::ClockProblem(self.node_clock.problem())),
+            Operation::IsClockChecked { peers } => {
+                return reply(OperationReply::IsClockChecked(self.node_clock.is_checked(peers as usize)))
+            }
             Operation::DiskWaits {} => return reply(OperationReply::DiskWaits(disk_waits())),
             Operation::LocalUsage {} => {
                 return reply(OperationReply::LocalUsage(self.replicas.quotas().local_usage().collect()))
