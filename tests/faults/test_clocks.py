@@ -3,11 +3,17 @@
 import time
 from datetime import datetime
 
+import pytest
+import trio
+
 from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
 from tests.kit.console import problems
-from tests.kit.eventually import eventually
+from tests.kit.eventually import eventually, every
+from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.wall_clocks import WallClock
+
+DAY_S = 86400
 
 
 async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
@@ -47,3 +53,23 @@ async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
             assert abs(await measure_offset("n2")) < 60
     found = await eventually(lambda: problems(fleet["n1"], "ClockWrong"), within_s=RECOVERY_S)
     assert [problem["server"] for problem in found] == ["n1"] and "the time of the cluster" in found[0]["cause"]
+
+
+@pytest.mark.parametrize("days", [-30, 365])
+async def test_node_that_starts_with_a_wrong_clock_uses_that_of_its_peers(tmp_path, days):
+    async with (
+        jetstream_cluster(tmp_path, tags={"n3": "wrong"}, clocks_may_step=True) as cluster,
+        cluster.client("n1") as js,
+    ):
+        await js.create_stream("S", max_age=7 * DAY_S * 10**9, placement={"tags": ["wrong"]})
+        await cluster.stop("n3")
+        cluster.clocks["n3"].set_offset(days * DAY_S)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.start, "n3")
+            async for _ in every(0.005):
+                if (await js.request("S.first")).payload:
+                    break
+        await cluster.wait_ready()
+        state = await js.state("S")
+        assert state["messages"] == 1
+        assert abs(datetime.fromisoformat(state["first_ts"]).timestamp() - time.time()) < 60
