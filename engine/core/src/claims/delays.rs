@@ -4,6 +4,7 @@
 //! Input is that old if this router has been paused, or if another server's connection has been cut off.
 
 use crate::claims::waiting::WAIT_NS;
+use crate::connections::{LinkDelay, Moment};
 
 /// A router that knows of claims reads its clock this often, so that it can tell a pause from having no input.
 const WAKE_NS: u64 = 1_000_000_000;
@@ -11,16 +12,6 @@ const WAKE_NS: u64 = 1_000_000_000;
 const DRAIN_NS: u64 = 1_000_000_000;
 /// The shortest interval between two rounds of PINGs.
 const PROBE_INTERVAL_NS: u64 = 1_000_000_000;
-/// A server that has been silent and takes longer than this for its PONG has been cut off. A long round trip adds to it.
-const PONG_NS: u64 = 1_000_000_000;
-
-/// The last moment at which a router, or one of its connections, was known to be up to date.
-#[derive(Debug, Clone, Copy, Default)]
-struct Moment {
-    time_ns: u64,
-    /// The highest number of a group that had been claimed. Later streams have higher ones.
-    newest_group: u32,
-}
 
 #[derive(Debug, Clone, Copy)]
 struct Pause {
@@ -33,42 +24,6 @@ struct Pause {
 struct LateInput {
     slot: u32,
     sent: Moment,
-}
-
-/// What a connection's silence and its PONGs say about the age of its input.
-#[derive(Debug, Default)]
-pub(crate) struct LinkDelay {
-    last_input: Moment,
-    /// When the server was pinged because of a change of leader, or 0 if it has answered.
-    probed_ns: u64,
-    /// The input up to the PONG may be this old.
-    cut_off: Option<Moment>,
-}
-
-impl LinkDelay {
-    /// Returns true if the server is to get a PING, because it has answered the last such one.
-    pub fn begin_probe(&mut self, now_ns: u64) -> bool {
-        let is_answered = self.probed_ns == 0;
-        if is_answered {
-            self.probed_ns = now_ns;
-        }
-        is_answered
-    }
-
-    pub fn on_pong(&mut self) {
-        (self.probed_ns, self.cut_off) = (0, None);
-    }
-
-    /// A missing PONG alone proves nothing, because the PING may be behind a backlog while the input is recent.
-    #[inline]
-    fn on_input(&mut self, now: Moment, rtt_ns: u64) -> Option<Moment> {
-        let last = std::mem::replace(&mut self.last_input, now);
-        let is_overdue = self.probed_ns != 0 && now.time_ns > self.probed_ns + PONG_NS + 2 * rtt_ns;
-        if is_overdue && last.time_ns != 0 && now.time_ns > last.time_ns + WAIT_NS {
-            self.cut_off.get_or_insert(last);
-        }
-        self.cut_off
-    }
 }
 
 #[derive(Debug, Default)]

@@ -11,11 +11,11 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use self::delays::Delays;
-pub(crate) use self::delays::LinkDelay;
 pub(crate) use self::flushes::{FlushRequest, Flushes};
 pub(crate) use self::waiting::{Admitted, Ready, WaitingMessage};
 use self::waiting::{Leaders, Senders, WaitQueue};
 use crate::collections::hash::Rng;
+use crate::connections::LinkDelay;
 use crate::protocol::claim::{Claim, GroupKey, Mark, Receipt};
 use crate::protocol::ConnKind;
 use crate::subjects::subject::matches;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::claims::LinkDelay;
 use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::{GatewayPhase, GatewayState};
 use crate::connections::last_match::LastMatch;
 use crate::connections::unanswered::Unanswered;
+use crate::connections::LinkDelay;
 use crate::monitoring::{AcceptInfo, ConnectionView, RateView, Traffic};
 use crate::mqtt::codec::Version;
 use crate::mqtt::endpoint::Endpoint;

@@ -9,6 +9,7 @@ mod gateway_state;
 mod identity;
 mod invariants;
 mod last_match;
+mod link_delay;
 mod output;
 mod permissions;
 mod protocol_trace;
@@ -37,6 +38,7 @@ pub(crate) use blocked::{blocked_bytes, is_blocked, BlockedDelivery, BLOCKED_BYT
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::{GatewayPhase, GatewayState};
+pub(crate) use link_delay::{LinkDelay, Moment};
 pub(crate) use output::{push_without_header, Output, LINK_PENDING_MAX, YIELD_BYTES};
 pub use permissions::is_reserved;
 pub(crate) use permissions::is_reserved_reply;
