@@ -91,6 +91,13 @@ async def list_surface(fleet, build=None):
     found = list_flags(build / "bin/natsfleet" if build else find_natsfleet())
     async with cluster.client() as js:
         await js.create_consumer("ORDERS", "C")
+
+        async def list_stall_with_trend():
+            """A consumer has a trend once a survey has found it with unfinished messages."""
+            fields = list_fields((await get(fleet["n1"], f"/why/stall?{_STREAM}")).json(), "/why/stall")
+            return fields if "/why/stall.consumers.trend" in fields else set()
+
+        found |= await eventually(list_stall_with_trend, within_s=30)
         await js.pull("ORDERS", "C")
         await js.ack(await js.next_delivery())
 

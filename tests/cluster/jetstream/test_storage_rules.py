@@ -8,7 +8,8 @@ from tests.kit.jetstream import JETSTREAM, jetstream_client
 from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.servers import ServerKind, running_server
 
-RECORD_BYTES = 1000
+RECORD_BYTES = 100
+"""Eight such publishes fit into a router's smallest read. A quota is exact only for the messages of one batch."""
 
 
 @pytest.mark.parametrize(("storage", "overhead"), [("file", 30), ("memory", 16)])
